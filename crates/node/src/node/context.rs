@@ -36,6 +36,8 @@ pub struct Context {
     pub identity: Identity,
     /// The node's name.
     pub node_name: String,
+    /// What a server that joins must have like this one: flag and value.
+    pub critical: Vec<(String, String)>,
     /// Changes things.
     pub consensus: Arc<dyn Consensus>,
     /// The applied state.
@@ -70,6 +72,7 @@ impl Context {
             records: Records::new(Arc::clone(&consensus), Arc::clone(&state)),
             peers: Connector::tls(config, PEER_TIMEOUT),
             guard: Guard::default(),
+            critical: Vec::new(),
             snapshots: None,
             heard: Mutex::default(),
             identity,

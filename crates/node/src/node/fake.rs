@@ -152,11 +152,12 @@ pub(crate) async fn lone(directory: &Path) -> Lone {
     let config = ServerConfig::from_values(&values, &directory.join("config.yaml")).unwrap();
     let keys = Keys::open(config, DataDir::new(directory), authorities, owner).unwrap();
     let context = Context::new(identity, name, consensus, disk, Arc::new(keys)).unwrap();
-    let context = context.with_snapshots(Arc::new(keeper));
+    let mut context = context.with_snapshots(Arc::new(keeper));
+    context.critical = vec![("etcd-arg=heartbeat-interval".into(), "100".into())];
     let settings = Settings {
         server_secret: secrets::hash(&secret).unwrap(),
         agent_secret: Some(secrets::hash(&Secret::new("ag3nt")).unwrap()),
-        critical: vec![("etcd-arg=heartbeat-interval".into(), "100".into())],
+        critical: Vec::new(),
     };
     context.records.begin(&settings).await.unwrap();
     Lone { context: Arc::new(context), leaves, token }

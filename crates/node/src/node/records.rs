@@ -40,7 +40,7 @@ pub struct Settings {
     pub server_secret: String,
     /// Hash of the secret that admits agents only, when it is another.
     pub agent_secret: Option<String>,
-    /// What must be equal on all servers: flag and value.
+    /// The flags that all servers had to share then. Earlier releases hold a joining server to them.
     pub critical: Vec<(String, String)>,
 }
 

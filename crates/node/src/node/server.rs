@@ -112,7 +112,8 @@ impl Server {
         numbers.and_then(|numbers| metrics.register(numbers)).map_err(|error| broken(&error))?;
         let scheduled = schedule::keep(Arc::clone(&keeper), Arc::clone(&consensus));
         let context = Context::new(identity, name, consensus, disk, Arc::clone(&keys));
-        let context = context.map_err(|error| broken(&error))?.with_snapshots(keeper);
+        let mut context = context.map_err(|error| broken(&error))?.with_snapshots(keeper);
+        context.critical = config.critical();
         let context = Arc::new(context);
         let server =
             Self { context, data, stop: CancellationToken::new(), tasks: TaskTracker::new() };

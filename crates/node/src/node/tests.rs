@@ -285,4 +285,9 @@ async fn a_join_of_another_cluster_leaves_nothing_behind() {
     assert_eq!(one.context().state.members().len(), 1);
     one.stop().await;
     stranger.stop().await;
+
+    // What the cluster runs with now counts, not what it began with.
+    let one = site.start(1, &[("etcd-arg", "heartbeat-interval=150")]).await.unwrap();
+    site.start(2, &slow).await.unwrap().stop().await;
+    one.stop().await;
 }

@@ -67,7 +67,7 @@ async fn check_critical(context: &Context, request: &JoinRequest) -> Result<(), 
     let theirs = |flag: &str| {
         request.critical.iter().find(|(name, _)| name == flag).map(|(_, value)| value.as_str())
     };
-    let mut wrong: Vec<String> = settings
+    let mut wrong: Vec<String> = context
         .critical
         .iter()
         .filter(|(flag, value)| theirs(flag) != Some(value))

@@ -135,7 +135,7 @@ async fn readyz(State(context): Shared) -> Response {
 }
 
 async fn config(State(context): Shared) -> Answer<Vec<(String, String)>> {
-    Ok(Json(context.records.settings().unwrap_or_default().critical))
+    Ok(Json(context.critical.clone()))
 }
 
 async fn status(
