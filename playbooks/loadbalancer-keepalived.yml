@@ -1,6 +1,7 @@
 # One address for all load balancers: it is where a load balancer works.
 - name: What keepalived needs to know is there
   assert:
+    quiet: true
     that:
       - "':' in loadbalancer_vip or loadbalancer_vip_password is defined"
       - "':' in loadbalancer_vip or loadbalancer_vip_password | default('') | length in [1, 2, 3, 4, 5, 6, 7, 8]"

@@ -2,6 +2,7 @@
 
 - name: A server that stays answers
   assert:
+    quiet: true
     that: doors | difference([leaving_host]) | length > 0
     fail_msg: no other server is ready; nothing was changed
 - name: Its member leaves

@@ -3,6 +3,8 @@
 - name: Take the node out of the cluster that goes on
   when: not run.ends_cluster
   block:
+    - name: Step back
+      import_tasks: k3s/step-back.yml
     - name: Its member
       member:
         state: absent

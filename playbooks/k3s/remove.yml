@@ -24,6 +24,13 @@
         inventory_hostname == (doors | difference([leaving_host]) | first) and leaving_host in groups.all
         and hostvars[leaving_host].node.ready and drain | default(true) | bool
 
+- name: Out of service
+  hosts: "{{ leaving_host }}"
+  any_errors_fatal: true
+  tasks:
+    - name: Step back
+      import_tasks: k3s/step-back.yml
+
 - name: Out of the cluster
   hosts: servers
   any_errors_fatal: true

@@ -1,5 +1,12 @@
 # What `k3sup-rs replace` does first with `distribution: k3s`; see replace.yml.
 
+- name: Out of service
+  hosts: "{{ leaving_host }}"
+  any_errors_fatal: true
+  tasks:
+    - name: Step back
+      import_tasks: k3s/step-back.yml
+
 - name: Out of the cluster
   hosts: servers
   any_errors_fatal: true

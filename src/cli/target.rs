@@ -71,22 +71,28 @@ pub struct Answering<'a> {
     pub session: Box<dyn Session>,
 }
 
-/// The first server that answers. One that sees a leader counts more than one that does not.
+/// The first server that answers. One that sees a leader counts more than one that does not, and one
+/// that is alone in its store less than one with others.
 pub async fn view_of_any<'a>(
     inventory: &'a Inventory,
     reach: &Reach,
 ) -> Result<Answering<'a>, Failure> {
-    let mut leaderless = None;
+    let (mut alone, mut leaderless) = (None, None);
     let mut reasons = Vec::new();
     for host in inventory.servers() {
         match view_of(inventory, reach, host).await {
-            Ok(Some(answering)) if answering.view.leader_id.is_some() => return Ok(answering),
+            Ok(Some(answering)) if answering.view.leader_id.is_some() => {
+                if answering.view.members.len() != 1 {
+                    return Ok(answering);
+                }
+                alone = alone.or(Some(answering));
+            }
             Ok(Some(answering)) => leaderless = leaderless.or(Some(answering)),
             Ok(None) => reasons.push(format!("{}: no node answers", host.name)),
             Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
         }
     }
-    leaderless.ok_or_else(|| {
+    alone.or(leaderless).ok_or_else(|| {
         Failure::new(ExitCode::Unreachable, format!("no server answers\n{}", reasons.join("\n")))
     })
 }

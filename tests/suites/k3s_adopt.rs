@@ -169,6 +169,7 @@ impl Others {
         self.verb(&["restore", "--snapshot", "latest"]);
         let state = state(&self.lab);
         assert_eq!((&state["founded"], &state["resets"]), (&1.into(), &1.into()));
+        assert_eq!(state.get("removed_running"), None);
         let listed = self.ok(&["nodes", "-i", &self.adopted]);
         assert_eq!(listed.matches(" Ready ").count(), nodes, "{listed}");
         let said = self.up(&[]);

@@ -3,6 +3,7 @@
 //!
 //! Pure: no I/O, no clock, no randomness.
 
+pub mod apart;
 pub mod bootstrap;
 pub mod checks;
 pub mod drill;

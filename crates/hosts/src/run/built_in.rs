@@ -34,6 +34,7 @@ built_in![
     "playbooks/k3s/replace.yml",
     "playbooks/k3s/reset.yml",
     "playbooks/k3s/restart-server.yml",
+    "playbooks/k3s/step-back.yml",
     "playbooks/k3s/restart.yml",
     "playbooks/k3s/restore.yml",
     "playbooks/k3s/s3-secret.yml",

@@ -211,8 +211,10 @@ impl ClusterState {
         set("peers", peers.into());
         let server = |name: &String| {
             let (address, port) = self.address(name)?;
-            let api = self.duties(name).api;
-            Some(json!({ "name": name, "address": address, "port": port, "api": api }))
+            let Duties { api, store, .. } = self.duties(name);
+            Some(
+                json!({ "name": name, "address": address, "port": port, "api": api, "store": store }),
+            )
         };
         set("servers", servers.iter().filter_map(server).collect());
         let balancer =

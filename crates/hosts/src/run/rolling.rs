@@ -51,8 +51,9 @@ impl Run<'_> {
 
     /// The cluster as a server sees it that sees a leader, else as any sees it.
     pub(super) fn best_view(&self) -> Option<&ClusterView> {
-        let views = || self.hosts.iter().filter_map(|host| self.cluster.view(host));
-        views().find(|view| view.leader_id.is_some()).or_else(|| views().next())
+        crate::cluster::apart::best_view(
+            self.hosts.iter().filter_map(|host| self.cluster.view(host)),
+        )
     }
 
     /// Tells of findings.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Action, BootstrapPlan, Observation, Step};
+use crate::cluster::apart::are_apart;
 use crate::cluster::quorum::quorum;
 use crate::cluster::safety::{Rule, SafetyFinding, node_of};
 use crate::cluster::view::{ClusterView, Datastore, DiskView};
@@ -16,7 +17,8 @@ pub(super) fn decide_members(
     servers: &[Observation],
     trust_absent: bool,
 ) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
-    let checks = [one_cluster(servers), one_ca(servers), dqlite(servers)];
+    let checks =
+        [one_cluster(servers).or_else(|| one_store(servers)), one_ca(servers), dqlite(servers)];
     let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
         return Err(refusals);
@@ -56,6 +58,19 @@ fn one_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
         "nothing was touched; keep the cluster that has your data, and set the data directory of the \
          other servers aside (or `k3sup-rs reset --limit` them)",
     ))
+}
+
+fn one_store(servers: &[Observation]) -> Option<SafetyFinding> {
+    let main = best_view(servers)?;
+    let is_apart =
+        |server: &&Observation| server.view.as_ref().is_some_and(|view| are_apart(view, main));
+    let name = &servers.iter().find(is_apart)?.name;
+    let others: Vec<&str> = main.members.iter().map(|member| node_of(&member.name)).collect();
+    let message = format!("{name} runs a store apart from that of {}", others.join(", "));
+    Some(SafetyFinding::new(Rule::TwoClusters, message).hint(format!(
+        "nothing was touched; see with kubectl on each which has your data; `k3sup-rs replace {name}` sets \
+         that server's data aside and joins it to the others"
+    )))
 }
 
 pub(super) fn one_ca(servers: &[Observation]) -> Option<SafetyFinding> {
@@ -170,8 +185,7 @@ fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<Saf
 
 /// The view of a server whose leader has a quorum, else any.
 fn best_view(servers: &[Observation]) -> Option<&ClusterView> {
-    let views = || servers.iter().filter_map(|server| server.view.as_ref());
-    views().find(|view| view.leader_id.is_some()).or_else(|| views().next())
+    crate::cluster::apart::best_view(servers.iter().filter_map(|server| server.view.as_ref()))
 }
 
 fn action(server: &Observation, view: Option<&ClusterView>) -> Action {

@@ -237,3 +237,16 @@ fn a_node_may_have_another_name_than_its_host() {
     servers[0].node = Some("server1".to_owned());
     assert!(decide(&servers, false).unwrap().warnings.is_empty());
 }
+
+#[test]
+fn a_founder_that_began_a_store_of_its_own_is_named() {
+    let mut seen = cluster().observe();
+    for server in &mut seen {
+        let is_founder = server.name == "server1";
+        let view = server.view.as_mut().unwrap();
+        view.members.retain(|member| member.name.starts_with("server1") == is_founder);
+    }
+    let findings = decide(&seen, false).unwrap_err();
+    assert_eq!(findings[0].rule, Rule::TwoClusters);
+    assert_eq!(findings[0].message, "server1 runs a store apart from that of server2, server3");
+}

@@ -30,8 +30,7 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
 
 /// What the servers that answer see; one that sees a leader counts more.
 pub(super) fn best_view(scene: &Scene) -> Option<&ClusterView> {
-    let views = || scene.servers().filter_map(|host| host.view.as_ref());
-    views().find(|view| view.leader_id.is_some()).or_else(|| views().next())
+    crate::cluster::apart::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
 }
 
 /// No server answers.

@@ -194,6 +194,12 @@ async fn kubectl(node: &K3sNode, args: &[&str]) -> Result<String, String> {
     })
 }
 
+/// A `kubectl` that may be repeated, until it succeeds: when the member that goes was the leader, the API does not
+/// answer until there is another.
+async fn insist(node: &K3sNode, args: &[&str]) -> Result<(), String> {
+    within(REMOVAL_TIME, || async { kubectl(node, args).await.map(|_| true) }).await.map(drop)
+}
+
 /// Removes a member (by its name) with its node: K3s removes the member of a node that is deleted.
 /// What is not there is fine.
 pub(crate) async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
@@ -205,11 +211,11 @@ pub(crate) async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
     };
     // A finalizer of K3s's holds the node until its member is removed.
     let delete = ["delete", "node", name, "--ignore-not-found", "--wait=false"];
-    kubectl(node, &delete).await.map_err(failed)?;
+    insist(node, &delete).await.map_err(failed)?;
     // Newer K3s does it with the node. The password of the new life is another one.
     let secret = format!("{name}.node-password.k3s");
     let forget = ["-n", "kube-system", "delete", "secret", &secret, "--ignore-not-found"];
-    kubectl(node, &forget).await.map_err(failed)?;
+    insist(node, &forget).await.map_err(failed)?;
     let gone = within(REMOVAL_TIME, || async { Ok(number_of(node, member).await?.is_none()) });
     if !gone.await.map_err(failed)? {
         remove_from_store(node, member).await.map_err(failed)?;
