@@ -93,3 +93,22 @@ fn the_example_of_a_lab_in_ci_runs() {
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.trim_end().ends_with("the cluster is whole again"), "{}", shown(&output));
 }
+
+#[test]
+fn multipass_addresses_are_found_in_any_column() {
+    for table in [
+        "Name,State,Ipv4,Ipv6\nvm,Running,192.0.2.7,",
+        "Name,State,Zone,Zone available,Ipv4\nvm,Running,zone1,true,192.0.2.7",
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        std::fs::copy(Path::new(ROOT).join("multipass/provision"), home.path().join("provision"))
+            .unwrap();
+        let script = r#"mkdir .state; touch .state/id .state/id.pub
+            multipass() { echo "$TABLE"; }; export -f multipass
+            K3SUP=true bash provision && cat .state/addresses.yaml"#;
+        let mut bash = Command::new("bash");
+        let output =
+            bash.args(["-c", script]).env("TABLE", table).current_dir(&home).output().unwrap();
+        assert!(shown(&output).contains("  server3: 192.0.2.7\n"), "{}", shown(&output));
+    }
+}
