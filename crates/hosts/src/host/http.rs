@@ -392,6 +392,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_service_that_only_begins_to_listen_is_waited_for() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let request = get(format!("http://{}", socket.local_addr().unwrap()));
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            let (mut stream, _) = socket.listen(1).unwrap().accept().await.unwrap();
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            stream.write_all(HELLO.as_bytes()).await.unwrap();
+        });
+        assert_eq!(send(&request).await.unwrap().status, 200);
+    }
+
+    #[tokio::test]
     async fn a_file_is_kept_only_with_the_right_checksum() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tool");

@@ -239,6 +239,13 @@ mod tests {
     }
 
     #[test]
+    fn apk_waits_for_its_lock() {
+        for action in [PackageAction::Install, PackageAction::Remove] {
+            assert_eq!(Manager::Apk.change(&names(&["nginx"]), action)[1], "--wait");
+        }
+    }
+
+    #[test]
     fn dnf_gets_only_what_all_its_versions_take() {
         for manager in [Manager::Dnf("dnf"), Manager::Dnf("yum")] {
             for action in [PackageAction::Install, PackageAction::Remove] {

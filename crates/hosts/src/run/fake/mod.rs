@@ -62,6 +62,8 @@ pub(super) struct World {
 pub(super) struct Host {
     pub(super) address: String,
     pub(super) role: Option<Role>,
+    /// What a real host says of its system; without it, it is a lab host.
+    pub(super) system: Option<Facts>,
     pub(super) unreachable: bool,
     /// Nobody becomes another user there.
     pub(super) refuses: bool,
@@ -344,13 +346,13 @@ fn facts(name: &str, host: &Host) -> Facts {
     Facts {
         hostname: name.to_owned(),
         architecture: "x86_64".to_owned(),
-        lab_root: Some(root(name)),
+        lab_root: host.system.is_none().then(|| root(name)),
         addresses: vec![host.address.clone()],
         default_address: Some(host.address.clone()),
         executor_path: "/run/executor".to_owned(),
         executor_sha256: hex::encode(Sha256::digest(b"executor")),
         is_root: true,
-        ..Facts::default()
+        ..host.system.clone().unwrap_or_default()
     }
 }
 

@@ -1,6 +1,8 @@
 //! site.yml and reset.yml with load balancers.
 
 use super::*;
+use crate::protocol::Facts;
+use crate::run::fake::File;
 
 /// The text of a file of a host.
 fn text(stage: &Stage, host: &str, path: &str) -> String {
@@ -84,4 +86,59 @@ fn a_reset_takes_away_what_came_with_the_balancer() {
         let left: Vec<_> = lb1.files.keys().filter(|path| path.contains("haproxy")).collect();
         assert!(left.iter().all(|path| path.ends_with("/etc/haproxy")), "{left:?}");
     });
+}
+
+/// After `up` with nginx and keepalived on a host of the system `os` that has curl.
+async fn with_nginx_on(os: &str, selinux: &str) -> Stage {
+    let mut stage = Stage::new(1, 0).with_balancers(1);
+    for (name, value) in [
+        ("loadbalancer", "nginx"),
+        ("loadbalancer_vip", "10.0.9.100"),
+        ("loadbalancer_vip_password", "word"),
+    ] {
+        for host in &mut stage.fleet.hosts {
+            host.vars.set(name, Var::Plain(value.into()));
+        }
+    }
+    {
+        let mut world = stage.world.lock();
+        let host = world.host("lb1");
+        let (os_id, selinux, default_interface) = (os.into(), selinux.into(), Some("eth0".into()));
+        host.system = Some(Facts { os_id, selinux, default_interface, ..Facts::default() });
+        host.files.insert("/usr/bin/curl".into(), File { content: Some("".into()), mode: 0o755 });
+    }
+    let summary = stage.up().await.unwrap();
+    assert!(summary.failed.is_empty(), "{:#?}", stage.results().last());
+    stage
+}
+
+#[test]
+fn selinux_lets_nginx_and_keepalived_through_and_curl_minimal_stays() {
+    let stage = block_on(with_nginx_on("rocky", "enforcing"));
+    let world = stage.world.lock();
+    let told = world.ran.iter().filter(|(_, argv)| argv.concat().contains("setsebool"));
+    let told: Vec<String> = told.map(|(_, argv)| argv[5..].join("|")).collect();
+    assert_eq!(told, ["httpd_can_network_connect|6443 2379", "keepalived_connect_any|"]);
+    assert!(!world.hosts["lb1"].packages.contains("curl"));
+}
+
+#[test]
+fn alpine_gets_the_directory_that_nginx_needs_to_check_its_configuration() {
+    let stage = block_on(with_nginx_on("alpine", ""));
+    assert!(stage.world.lock().hosts["lb1"].files.contains_key("/run/nginx"));
+}
+
+#[test]
+fn k3s_gets_the_selinux_policy_of_its_release() {
+    let mut stage = Stage::new(0, 0).with_balancers(1);
+    let (os_id, os_version) = ("rocky".into(), "8.10".into());
+    stage.world.lock().host("lb1").system = Some(Facts { os_id, os_version, ..Facts::default() });
+    let directory = tempfile::tempdir().unwrap();
+    let play = "[{hosts: lb1, tasks: [import_tasks: k3s/selinux.yml]}]";
+    std::fs::write(directory.path().join("policy.yml"), play).unwrap();
+    block_on(stage.play("policy.yml", Some(directory.path()))).unwrap();
+    let host = &stage.world.lock().hosts["lb1"];
+    assert!(host.packages.contains("k3s-selinux"), "{:#?}", stage.results().last());
+    let source = format!("{:?}", host.files["/etc/yum.repos.d/rancher-k3s-common.repo"]);
+    assert!(source.contains("/centos/8/noarch"), "{source}");
 }

@@ -303,3 +303,35 @@ async fn read_part(mut file: File) -> io::Result<(Bytes, File)> {
     });
     read.await.map_err(io::Error::other)?
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_cloud_is_asked_for_keys_without_the_proxy() {
+        let cloud = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = |listener: &TcpListener| format!("http://{}", listener.local_addr().unwrap());
+        let (endpoint, proxy) = (url(&silent), url(&silent));
+        let config = S3Config { endpoint, proxy, bucket: "bucket".into(), ..S3Config::default() };
+        let bucket = Bucket::open_in(&config, &url(&cloud)).unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = cloud.accept().await {
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                stream
+                    .write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n")
+                    .await
+                    .unwrap();
+            }
+        });
+        let error = bucket.list().await.unwrap_err().to_string();
+        assert!(
+            error.contains("no access-key is set") && error.contains("404 Not Found"),
+            "{error}"
+        );
+    }
+}
