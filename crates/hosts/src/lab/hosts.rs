@@ -64,6 +64,11 @@ pub struct LabHostView {
 }
 
 impl LabHost {
+    /// The home of its one user.
+    pub(crate) fn home(&self) -> PathBuf {
+        self.paths().root.join("root")
+    }
+
     pub(super) fn read(paths: &HostPaths) -> Result<Self, LabError> {
         let path = paths.definition();
         let text = std::fs::read(&path).map_err(LabError::io(&path))?;
@@ -134,6 +139,9 @@ fn wait_for_address(host: &LabHost) -> Result<(), LabError> {
 }
 
 fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
+    if !cfg!(target_os = "linux") {
+        return Err(LabError::host(&host.name, "the lab needs Linux: see docs/trying.md"));
+    }
     let log_path = paths.daemon_log();
     let log = OpenOptions::new()
         .create(true)

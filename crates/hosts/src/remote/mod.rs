@@ -136,6 +136,7 @@ pub async fn connect(
         }
         Connection::Lab(host) => {
             let access = lab_access(host.clone()).await?;
+            push::hand(&options.executor, &host.home()).await?;
             ssh::connect(&target.name, &access, Way::Direct, options, progress).await?
         }
         Connection::Program(words) => {

@@ -5,6 +5,7 @@
 //! breaks, single quotes and exclamation marks, so that a login shell of another family (csh, fish)
 //! hands them over unchanged.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -168,6 +169,22 @@ fn script(text: &str, arguments: &[&str]) -> String {
 /// One word for any shell. The words are names and hex digits; a quote in one ends up escaped.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
+}
+
+/// Copies the executor into the cache of a `home` on this machine: a lab's first run would spend most of its time
+/// encrypting it. The host verifies it like any other, and what cannot be copied is pushed.
+pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteError> {
+    let cache = home.join(".cache/k3sup-rs");
+    let path = cache.join(format!("k3sup-rs-{}", beginning(&executor.load().await?.sha256)));
+    if path.exists() || crate::host::files::make_private_directory(&cache).is_err() {
+        return Ok(());
+    }
+    let part = cache.join(format!(".k3sup-rs-{:x}.part", rand::random::<u64>()));
+    let copied = tokio::fs::copy(executor.path(), &part).await;
+    if copied.and_then(|_| std::fs::rename(&part, path)).is_err() {
+        let _ = std::fs::remove_file(part);
+    }
+    Ok(())
 }
 
 /// Sends the executor and waits until the host has verified it.
