@@ -47,7 +47,10 @@ impl<'a> Writer<'a> {
     /// Writes a key. With `ignore_value` or `ignore_lease` on a key that is not there (which is
     /// refused before) the value is empty and the lease none.
     pub(crate) fn put(&mut self, put: &Put) -> PutOutcome {
-        let current = self.mvcc.history(&put.key).and_then(History::latest).cloned();
+        // A walk through the index is most of what a put costs here.
+        let needs_current = put.ignore_value || put.ignore_lease || put.prev_kv;
+        let history = needs_current.then(|| self.mvcc.history(&put.key)).flatten();
+        let current = history.and_then(History::latest).cloned();
         let value = match &current {
             Some(version) if put.ignore_value => version.value(),
             None if put.ignore_value => &[],
