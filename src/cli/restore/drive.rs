@@ -46,19 +46,24 @@ impl Drive<'_> {
                 servers.look(Some(self.intent)).await.map_err(|failure| self.advise(failure))?;
             let steps = restore::next(self.intent, &seen)
                 .map_err(|halt| self.advise(Verb::halted(&halt, true)))?;
-            let Some(step) = steps.into_iter().next() else { return Ok(()) };
+            let Some(step) = steps.first().cloned() else { return Ok(()) };
             if last.as_ref() == Some(&step) {
                 let message = format!("it did not help: {}", step.words(self.intent));
                 return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
             }
-            self.tell(&step)?;
-            let done = self.step(servers, &seen, &step).await;
-            let noted = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
-            work.note(step.host().unwrap_or("all"), &step.words(self.intent), noted);
-            done.map_err(|failure| {
-                let message = format!("{}\nwhile: {}", failure.message, step.words(self.intent));
-                self.advise(Failure { message, ..failure })
-            })?;
+            // No look between two stops: a server that has lost its quorum takes seconds to say so.
+            let stops = steps.iter().take_while(|step| matches!(step, Step::Stop(_))).count();
+            for step in steps.iter().take(stops.max(1)) {
+                self.tell(step)?;
+                let done = self.step(servers, &seen, step).await;
+                let noted = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
+                work.note(step.host().unwrap_or("all"), &step.words(self.intent), noted);
+                done.map_err(|failure| {
+                    let message =
+                        format!("{}\nwhile: {}", failure.message, step.words(self.intent));
+                    self.advise(Failure { message, ..failure })
+                })?;
+            }
             last = Some(step);
         }
         Err(self.advise(Failure::new(ExitCode::Error, "it does not come to an end")))
