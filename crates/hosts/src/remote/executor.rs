@@ -52,7 +52,12 @@ impl Executor {
     /// This very program, also when its file was replaced since it started.
     pub fn own() -> Arc<Self> {
         static OWN: OnceLock<Arc<Executor>> = OnceLock::new();
-        Arc::clone(OWN.get_or_init(|| Self::kept_at("/proc/self/exe", packed::directory())))
+        let path = if cfg!(target_os = "linux") {
+            PathBuf::from("/proc/self/exe")
+        } else {
+            std::env::current_exe().unwrap_or_default()
+        };
+        Arc::clone(OWN.get_or_init(|| Self::kept_at(path, packed::directory())))
     }
 
     /// `k3sup-rs-executor` beside this program, if it is there and speaks the same; else this program.

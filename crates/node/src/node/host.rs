@@ -29,6 +29,7 @@ pub fn harden() {
 pub fn spare_memory() {
     k3sup_rs_allocator::spare();
     // A kernel without huge pages has none to spare.
+    #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
