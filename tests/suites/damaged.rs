@@ -17,6 +17,7 @@ use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs::run::reach::{Asked, Reach};
 use k3sup_rs::store::state::State;
 use k3sup_rs::store::types::{Command as Write, Put};
+use k3sup_rs::store::wal::{Wal, WalOptions};
 use russh::keys::{Algorithm, PrivateKey};
 use sha2::{Digest as _, Sha256};
 
@@ -35,10 +36,11 @@ all:
     servers:
       hosts:
         s[1:3]: {ansible_host: 10.0.0.1, ansible_port: 22}
-      vars: &common {ansible_user: root, note: !!str 1, long: |
-        a text
-        of lines
-      }
+      vars: &common
+        note: !!str 1
+        long: |
+          a text
+          of lines
     agents: {hosts: {a1: }, vars: {<<: *common}}
 ";
 
@@ -66,6 +68,13 @@ Match host *.example.org,!x user root final
 const TOKEN: &str =
     "K102cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824::server:secret";
 
+/// The first file of a write-ahead log.
+const SEGMENT: &str = "0000000000000001.wal";
+
+fn small_log() -> WalOptions {
+    WalOptions { segment_bytes: 8192, ..WalOptions::default() }
+}
+
 /// The files of the product, by what reads them.
 fn make(dir: &Path) {
     let state = State::new();
@@ -85,6 +94,13 @@ fn make(dir: &Path) {
     zip.start_file("archive", zip::write::SimpleFileOptions::default()).unwrap();
     std::io::copy(&mut std::fs::File::open(dir.join("snapshot")).unwrap(), &mut zip).unwrap();
     zip.finish().unwrap();
+    let log = tempfile::tempdir().unwrap();
+    let (wal, _) = Wal::open(log.path(), small_log()).unwrap();
+    for index in 0..20 {
+        wal.append(vec![(index, vec![b'e'; 90].into())], Box::new(drop)).unwrap();
+    }
+    wal.close().unwrap();
+    std::fs::copy(log.path().join(SEGMENT), dir.join(SEGMENT)).unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap().pem();
@@ -119,6 +135,11 @@ fn read(name: &str, path: &Path) {
                 .unwrap();
             let inventory = Inventory::load(&hosts, ExtraVars::default()).unwrap();
             Reach::new(&inventory, &Asked::default(), false, std::sync::Arc::new(|_, _| {}));
+        }
+        SEGMENT => {
+            let log = tempfile::tempdir().unwrap();
+            std::fs::copy(path, log.path().join(SEGMENT)).unwrap();
+            drop(Wal::open(log.path(), small_log()));
         }
         "token" => drop(Token::parse(&text())),
         "certificate" => drop(tls::client(&text(), None, &[])),

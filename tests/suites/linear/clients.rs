@@ -80,6 +80,11 @@ pub(super) async fn client(
         urls.iter().map(|url| connect(std::slice::from_ref(url), None).unwrap()).collect();
     let (mut calls, mut known) = (Vec::new(), HashMap::new());
     while !is_over.load(SeqCst) {
+        // All rest until the same moment, so their calls overlap, and an hour's history fits into memory.
+        if random.below(3) == 0 {
+            let now = std::time::UNIX_EPOCH.elapsed().unwrap().subsec_millis();
+            tokio::time::sleep(Duration::from_millis((100 - now % 100).into())).await;
+        }
         let client = &clients[usize::try_from(random.below(clients.len() as u64)).unwrap()];
         let key = format!("key/{}", random.below(KEYS));
         let value = format!("{name}/{}", calls.len());

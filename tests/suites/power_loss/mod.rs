@@ -2,7 +2,7 @@
 //! cut at any moment is made of that, many times: each time the member starts, and nothing that was acknowledged by
 //! then is lost.
 //!
-//! `K3SUP_TEST_POWER_CUTS` is how many cuts there are; without it there are none. `K3SUP_TEST_SEED` repeats them.
+//! `K3SUP_TEST_POWER_CUTS` is how many cuts there are, else 20. `K3SUP_TEST_SEED` repeats them.
 
 mod image;
 mod trace;
@@ -160,11 +160,8 @@ fn check(address: &str, data: &Path, expected: &BTreeMap<&str, (usize, usize)>) 
 
 #[test]
 fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
-    let Ok(cuts) = std::env::var("K3SUP_TEST_POWER_CUTS") else {
-        eprintln!("SKIPPED: say in K3SUP_TEST_POWER_CUTS how often the power is cut");
-        return;
-    };
-    let cuts: usize = cuts.parse().unwrap();
+    let cuts: usize =
+        std::env::var("K3SUP_TEST_POWER_CUTS").map_or(20, |cuts| cuts.parse().unwrap());
     let mut random = Random::new();
     let home = tempfile::tempdir().unwrap();
     let Some((events, written)) = record(home.path(), &mut random) else { return };
