@@ -11,13 +11,15 @@ use serde_json::Value as Json;
 
 use super::condition::truth;
 use super::error::{ErrorKind, TemplateError};
+use super::file::{self, TemplateFile};
 use super::filters;
 use super::forgiving::{Wanted, backslashes_kept, forgiving};
 use super::header::{self, Syntax};
-use super::json::{from_json, to_json};
+use super::json::{from_json, mapping, to_json};
 use super::lookups;
 use super::methods;
 use super::scope::{Run, Scope};
+use super::spelling::respelled;
 use super::vars::Vars;
 use crate::yaml::{UNSAFE_KEY, VAULT_KEY};
 
@@ -84,11 +86,7 @@ impl Engine {
             }
             let found = load(name)
                 .map_err(|message| Error::new(minijinja::ErrorKind::InvalidOperation, message))?;
-            // What fails in an included template cannot be tried again by itself.
-            Ok(found.map(|text| {
-                forgiving(&text, false, Wanted { growing: true, ..Wanted::default() }, &syntax)
-                    .unwrap_or(text)
-            }))
+            Ok(found.map(|text| included(&text, &syntax)))
         });
         Self { env: Arc::new(env) }
     }
@@ -116,6 +114,18 @@ impl Engine {
         if let Some(newline) = &syntax.newline {
             text = text.replace('\n', newline);
         }
+        finish(&scope, Rendered { text, secret: scope.run.is_secret() })
+    }
+
+    /// Renders a file of a playbook or role as Ansible does.
+    pub fn render_file(
+        &self,
+        file: TemplateFile<'_>,
+        vars: &Vars,
+        syntax: Syntax,
+    ) -> Result<Rendered, TemplateError> {
+        let scope = self.scope(vars);
+        let text = file::render(scope.clone(), file, syntax)?;
         finish(&scope, Rendered { text, secret: scope.run.is_secret() })
     }
 
@@ -162,7 +172,9 @@ impl Engine {
         if !has_template(text) {
             return Ok(());
         }
-        let checked = self.env.template_from_str(text).map(drop);
+        let check = |text: &str| self.env.template_from_str(text).map(drop);
+        let checked =
+            check(text).or_else(|error| check(&respelled(text, self.env.syntax()).ok_or(error)?));
         checked.map_err(|error| TemplateError::from_jinja(&error, false))
     }
 
@@ -178,6 +190,13 @@ impl Engine {
     fn scope(&self, vars: &Vars) -> Scope {
         Scope { env: Arc::clone(&self.env), vars: vars.clone(), run: Arc::new(Run::default()) }
     }
+}
+
+/// `text` as it is included: what fails in it cannot be tried again by itself.
+pub(super) fn included(text: &str, syntax: &SyntaxConfig) -> String {
+    let wanted = Wanted { growing: true, passed: true, ..Wanted::default() };
+    let text = respelled(text, syntax).unwrap_or_else(|| text.to_owned());
+    forgiving(&text, false, wanted, syntax).unwrap_or(text)
 }
 
 /// Whether `name` stays inside the directory it is looked up in, as far as a name can tell; symbolic
@@ -265,7 +284,7 @@ pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, Templat
                     pairs.push((key.as_str(), item));
                 }
             }
-            Ok(Value::from_pairs(pairs))
+            Ok(mapping(pairs))
         }
         _ => Ok(from_json(json)),
     }
@@ -322,34 +341,42 @@ fn tried_again<T>(
     work: impl Fn(&Scope, &str) -> Result<T, TemplateError>,
 ) -> Result<T, TemplateError> {
     let mut scope = Cow::Borrowed(scope);
-    let mut error = match work(&scope, text) {
-        Err(error) if scope.run.failure().is_none() => error,
-        result => return result,
-    };
-    while let Some(env) = filters::with_missing_plugin(&scope, &error) {
-        scope.to_mut().env = Arc::new(env);
-        error = match work(&scope, text) {
+    let mut named = None;
+    let mut forgiven: Option<(Wanted, String)> = None;
+    loop {
+        let error = match work(&scope, forgiven.as_ref().map_or(text, |(_, text)| text)) {
             Err(error) if scope.run.failure().is_none() => error,
             result => return result,
         };
-    }
-    let says = |words: &str| error.message.contains(words);
-    let wanted = Wanted { times: says("- operator"), growing: says("does not change here") };
-    let is_forgivable = error.kind == ErrorKind::Undefined || says("% operator");
-    if !is_forgivable && !wanted.times && !wanted.growing {
-        return Err(error);
-    }
-    match forgiving(text, is_expression, wanted, scope.env.syntax()) {
-        Some(again) => {
-            scope.run.begin_again();
-            work(&scope, &again)
+        if let Some(env) = filters::with_missing_plugin(&scope, &error) {
+            scope.to_mut().env = Arc::new(env);
+            continue;
         }
-        None => Err(error),
+        let says = |words: &str| error.message.contains(words);
+        let before = forgiven.map(|(wanted, _)| wanted);
+        let mut wanted = before.unwrap_or_default();
+        wanted.times |= says("- operator");
+        wanted.growing |= says("does not change here");
+        let is_undefined = error.kind == ErrorKind::Undefined;
+        wanted.passed |= is_undefined && before.is_some();
+        let is_forgivable = is_undefined || says("% operator");
+        if before == Some(wanted) || (!is_forgivable && wanted == Wanted::default()) {
+            // What was passed on has lost its name.
+            return Err(named.filter(|_| is_undefined && !says("`")).unwrap_or(error));
+        }
+        let again = forgiving(text, is_expression, wanted, scope.env.syntax()).or_else(|| {
+            wanted.passed = is_undefined;
+            forgiving(text, is_expression, wanted, scope.env.syntax())
+        });
+        let Some(again) = again else { return Err(error) };
+        named = is_undefined.then_some(error);
+        forgiven = Some((wanted, again));
+        scope.run.begin_again();
     }
 }
 
 /// `text` with the line ends that Jinja makes of all others.
-fn with_plain_ends(text: &str) -> Cow<'_, str> {
+pub(super) fn with_plain_ends(text: &str) -> Cow<'_, str> {
     if text.contains('\r') {
         text.replace("\r\n", "\n").replace('\r', "\n").into()
     } else {
@@ -408,7 +435,14 @@ pub fn with_ends(text: &str, mut rendered: String) -> String {
 fn render_once(scope: &Scope, text: &str) -> Result<String, TemplateError> {
     let text = &*with_plain_ends(text);
     let explain = |error: &Error| scope.run.explain(error);
-    let template = scope.env.template_from_str(text).map_err(|error| explain(&error))?;
+    let other;
+    let template = match scope.env.template_from_str(text) {
+        Ok(template) => template,
+        Err(error) => {
+            other = respelled(text, scope.env.syntax()).ok_or_else(|| explain(&error))?;
+            scope.env.template_from_str(&other).map_err(|error| explain(&error))?
+        }
+    };
     let mut output = LimitedOutput(Vec::new());
     let context = Value::from_object(scope.clone());
     let result = scope.during(text, || template.render_captured_to(context, &mut output).map(drop));

@@ -4,8 +4,11 @@
 //!
 //! Each becomes a call of a function of [`super::filters`]. A text is looked at only when it failed.
 
-use minijinja::machinery::{Token, tokenize};
+use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
+
+use super::changeable::{CHANGING, changeable};
+use super::pieces::{Change, Piece, WORDS, changed, operand_end, operand_start, pieces};
 
 /// The function that gives what an expression gives, and undefined where something in it is missing.
 pub(super) const ATTEMPT: &str = "_attempt";
@@ -20,30 +23,14 @@ pub(super) const MINUS: &str = "_minus";
 pub(super) const GROWING: &str = "_growing";
 
 /// What a template failed for want of.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
     /// The difference of two times.
     pub(super) times: bool,
+    /// Something undefined that is passed on.
+    pub(super) passed: bool,
     /// A list or mapping that changes.
     pub(super) growing: bool,
-}
-
-/// Words of the language that are no variables.
-const WORDS: [&str; 13] = [
-    "true", "false", "none", "True", "False", "None", "not", "and", "or", "in", "is", "if", "else",
-];
-
-struct Piece<'a> {
-    token: Token<'a>,
-    start: usize,
-    end: usize,
-}
-
-/// A part of the text and what stands in its place.
-struct Change {
-    start: usize,
-    end: usize,
-    text: String,
 }
 
 /// `text`, an expression or a whole template, in words that forgive; nothing when it has none that
@@ -57,14 +44,16 @@ pub(super) fn forgiving(
     let pieces = pieces(text, is_expression, syntax)?;
     let change = |at| {
         attempt(text, &pieces, at)
+            .or_else(|| wanted.passed.then(|| passed(text, &pieces, at)).flatten())
+            .or_else(|| wanted.growing.then(|| popped(text, &pieces, at)).flatten())
             .or_else(|| percent(text, &pieces, at))
             .or_else(|| wanted.times.then(|| minus(text, &pieces, at)).flatten())
-            .or_else(|| wanted.growing.then(|| growing(text, &pieces, at)).flatten())
     };
-    let mut changes: Vec<Change> = (0..pieces.len()).filter_map(change).collect();
-    // What is inside of another change is dealt with when that is evaluated.
-    changes.sort_by_key(|change| (change.start, std::cmp::Reverse(change.end)));
-    changed(text, changes)
+    let forgiven = changed(text, (0..pieces.len()).filter_map(change).collect());
+    if !wanted.growing || is_expression {
+        return forgiven;
+    }
+    changeable(forgiven.as_deref().unwrap_or(text), syntax).or(forgiven)
 }
 
 /// `text`, a template out of a YAML file, with the backslashes of its expressions doubled: YAML has read
@@ -89,34 +78,6 @@ pub(super) fn backslashes_kept(text: &str, syntax: &SyntaxConfig) -> Option<Stri
     changed(text, changes)
 }
 
-fn pieces<'a>(text: &'a str, is_expression: bool, syntax: &SyntaxConfig) -> Option<Vec<Piece<'a>>> {
-    tokenize(text, is_expression, syntax.clone())
-        .map(|piece| {
-            let (token, span) = piece.ok()?;
-            Some(Piece { token, start: span.start_offset as usize, end: span.end_offset as usize })
-        })
-        .collect()
-}
-
-/// `text` with the changes made that do not overlap an earlier one; nothing when there is none.
-fn changed(text: &str, changes: Vec<Change>) -> Option<String> {
-    let mut out = String::with_capacity(text.len() * 2);
-    let mut last = 0;
-    for change in changes {
-        if change.start < last {
-            continue;
-        }
-        out.push_str(text.get(last..change.start)?);
-        out.push_str(&change.text);
-        last = change.end;
-    }
-    if last == 0 {
-        return None;
-    }
-    out.push_str(text.get(last..)?);
-    Some(out)
-}
-
 /// The operand of `default`, `defined` or `undefined` that begins at the piece `at`.
 fn attempt(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let word = |index: usize| match &pieces.get(index)?.token {
@@ -139,7 +100,26 @@ fn attempt(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
         return None;
     }
     let last = at.checked_sub(1)?;
-    let first = operand_start(pieces, last)?;
+    attempted(text, pieces, operand_start(pieces, last)?, last)
+}
+
+/// An argument, or what `set` assigns, behind the piece `at`: it may be undefined as long as nobody uses it.
+fn passed(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
+    let begins = matches!(pieces.get(at)?.token, Token::ParenOpen | Token::Comma | Token::Assign)
+        && matches!(pieces.get(at + 1)?.token, Token::Ident(name) if !WORDS.contains(&name))
+        && matches!(pieces.get(at + 2)?.token, Token::Dot | Token::BracketOpen | Token::Pipe);
+    let last = operand_end(pieces, begins.then_some(at + 1)?)?;
+    let ends =
+        matches!(pieces.get(last + 1)?.token, Token::ParenClose | Token::Comma | Token::BlockEnd);
+    // What changes a list must stay where it is seen.
+    let changes =
+        |piece: &Piece<'_>| matches!(piece.token, Token::Ident(name) if CHANGING.contains(&name));
+    (ends && !pieces.get(at..last)?.iter().any(changes))
+        .then(|| attempted(text, pieces, at + 1, last))?
+}
+
+/// The pieces from `first` to `last` as a call of [`ATTEMPT`].
+fn attempted(text: &str, pieces: &[Piece<'_>], first: usize, last: usize) -> Option<Change> {
     let (start, end) = (pieces.get(first)?.start, pieces.get(last)?.end);
     let names = names(pieces.get(first..=last)?);
     let names: Vec<String> = names.iter().map(|name| format!("'{name}': {name}")).collect();
@@ -147,11 +127,16 @@ fn attempt(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     Some(Change { start, end, text: format!("{ATTEMPT}({source}, {{{}}})", names.join(", ")) })
 }
 
-/// `'…' % operand`, which begins at the piece `at`.
+/// `'…' % operand` or `name % (a, b)`, which begins at the piece `at`.
 fn percent(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let format = pieces.get(at)?;
+    let has_tuple = || {
+        let opens = matches!(pieces.get(at + 2)?.token, Token::ParenOpen);
+        let behind = pieces.get(operand_end(pieces, at + 3)? + 1)?;
+        Some(opens && matches!(behind.token, Token::Comma) && operand_start(pieces, at)? == at)
+    };
     let is_text = matches!(format.token, Token::Str(_) | Token::String(_));
-    if !is_text || !matches!(pieces.get(at + 1)?.token, Token::Mod) {
+    if !matches!(pieces.get(at + 1)?.token, Token::Mod) || !(is_text || has_tuple()?) {
         return None;
     }
     let last = operand_end(pieces, at + 2)?;
@@ -161,19 +146,15 @@ fn percent(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     Some(Change { start: format.start, end: pieces.get(last)?.end, text })
 }
 
-/// `[…]` or `{…}` in `{% set name = … %}`, whose `=` is the piece `at`.
-fn growing(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
-    let is_set = matches!(pieces.get(at.checked_sub(2)?)?.token, Token::Ident("set"));
-    let opens = matches!(pieces.get(at + 1)?.token, Token::BracketOpen | Token::BraceOpen);
-    if !(is_set && opens && matches!(pieces.get(at)?.token, Token::Assign)) {
+/// `f(…).pop`, whose dot is the piece `at`: the list has no name.
+fn popped(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
+    let [close, dot, name] = pieces.get(at.checked_sub(1)?..=at + 1)? else { return None };
+    let (Token::ParenClose, Token::Dot, Token::Ident("pop")) =
+        (&close.token, &dot.token, &name.token)
+    else {
         return None;
-    }
-    let last = closing(pieces, at + 1)?;
-    // With more behind it the literal is only a part.
-    if !matches!(pieces.get(last + 1)?.token, Token::BlockEnd) {
-        return None;
-    }
-    let (start, end) = (pieces.get(at + 1)?.start, pieces.get(last)?.end);
+    };
+    let (start, end) = (pieces.get(operand_start(pieces, at - 1)?)?.start, close.end);
     Some(Change { start, end, text: format!("{GROWING}({})", text.get(start..end)?) })
 }
 
@@ -188,80 +169,6 @@ fn minus(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let left = text.get(start..pieces.get(at - 1)?.end)?;
     let right = text.get(pieces.get(at + 1)?.start..end)?;
     Some(Change { start, end, text: format!("{MINUS}({left}, {right})") })
-}
-
-/// Where the operand begins that ends with the piece `last`: a name, a literal or something in
-/// brackets, with attributes, subscripts, calls and filters behind it.
-fn operand_start(pieces: &[Piece<'_>], last: usize) -> Option<usize> {
-    let mut at = last;
-    loop {
-        let closed = matches!(
-            pieces.get(at)?.token,
-            Token::ParenClose | Token::BracketClose | Token::BraceClose
-        );
-        if closed {
-            at = opening(pieces, at)?;
-        }
-        let Some(before) = at.checked_sub(1) else { return Some(at) };
-        let is_attached = |token: &Token<'_>| match token {
-            Token::Ident(word) => !WORDS.contains(word),
-            Token::ParenClose | Token::BracketClose | Token::Str(_) | Token::String(_) => true,
-            _ => false,
-        };
-        at = match &pieces.get(before)?.token {
-            Token::Dot | Token::Pipe => before.checked_sub(1)?,
-            token if closed && is_attached(token) => before,
-            _ => return Some(at),
-        };
-    }
-}
-
-/// The bracket that the one at `close` belongs to.
-fn opening(pieces: &[Piece<'_>], close: usize) -> Option<usize> {
-    let mut depth = 0_usize;
-    for at in (0..=close).rev() {
-        match pieces.get(at)?.token {
-            Token::ParenClose | Token::BracketClose | Token::BraceClose => depth += 1,
-            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
-                depth = depth.checked_sub(1)?;
-                if depth == 0 {
-                    return Some(at);
-                }
-            }
-            _ => {}
-        }
-    }
-    None
-}
-
-/// Where the operand ends that begins with the piece `first`.
-fn operand_end(pieces: &[Piece<'_>], first: usize) -> Option<usize> {
-    let mut at = closing(pieces, first)?;
-    loop {
-        at = match pieces.get(at + 1).map(|piece| &piece.token) {
-            Some(Token::Dot | Token::Pipe) => at + 2,
-            Some(Token::ParenOpen | Token::BracketOpen) => closing(pieces, at + 1)?,
-            _ => return Some(at),
-        };
-    }
-}
-
-/// The piece that closes the bracket at `open`; `open` itself where there is none.
-fn closing(pieces: &[Piece<'_>], open: usize) -> Option<usize> {
-    let mut depth = 0_usize;
-    for (at, piece) in pieces.iter().enumerate().skip(open) {
-        match piece.token {
-            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => depth += 1,
-            Token::ParenClose | Token::BracketClose | Token::BraceClose => {
-                depth = depth.checked_sub(1)?;
-            }
-            _ => {}
-        }
-        if depth == 0 {
-            return Some(at);
-        }
-    }
-    None
 }
 
 /// The variables in `pieces`: names that are no attribute, filter, test or argument's name.

@@ -11,12 +11,27 @@ use super::filters::{invalid, items_of, pairs_of};
 /// Most items of one list or mapping.
 const ITEMS_MAX: usize = 1_000_000;
 
-/// The same list or mapping, which may change.
+/// Deepest nesting in which something may change.
+const DEPTH_MAX: usize = 16;
+
+/// The same list or mapping, which may change, as may those in it.
 pub(super) fn growing(value: &Value) -> Result<Value, Error> {
+    down_to(value, DEPTH_MAX)
+}
+
+fn down_to(value: &Value, levels: usize) -> Result<Value, Error> {
+    let grows = value.downcast_object_ref::<List>().is_some()
+        || value.downcast_object_ref::<Mapping>().is_some();
+    let below = |item: &Value| down_to(item, levels - 1);
     Ok(match value.kind() {
-        ValueKind::Map => Value::from_object(Mapping(Mutex::new(pairs_of(value)?))),
+        _ if grows || levels == 0 || value.is_tuple() => value.clone(),
+        ValueKind::Map if value.len().is_some() => {
+            let pairs = pairs_of(value)?.into_iter().map(|(key, item)| Ok((key, below(&item)?)));
+            Value::from_object(Mapping(Mutex::new(pairs.collect::<Result<_, Error>>()?)))
+        }
         ValueKind::Seq | ValueKind::Iterable => {
-            Value::from_object(List(Mutex::new(items_of(value)?)))
+            let items = items_of(value)?.iter().map(below).collect::<Result<_, _>>()?;
+            Value::from_object(List(Mutex::new(items)))
         }
         _ => value.clone(),
     })
@@ -52,7 +67,7 @@ impl Object for List {
     ) -> Result<Value, Error> {
         // What is added may be this very list: it is looked at before the lock is taken.
         let added = match method {
-            "append" => vec![from_args::<(&Value,)>(args)?.0.clone()],
+            "append" => vec![growing(from_args::<(&Value,)>(args)?.0)?],
             "extend" => items_of(from_args::<(&Value,)>(args)?.0)?,
             _ => Vec::new(),
         };
@@ -92,7 +107,8 @@ impl Object for List {
 struct Mapping(Mutex<Vec<(Value, Value)>>);
 
 impl Mapping {
-    fn put(&self, key: Value, value: Value) -> Result<(), Error> {
+    fn put(&self, key: Value, value: &Value) -> Result<(), Error> {
+        let value = growing(value)?;
         let mut pairs = self.0.lock();
         let length = pairs.len();
         match pairs.iter_mut().find(|(known, _)| *known == key) {
@@ -125,10 +141,10 @@ impl Object for Mapping {
                 let (more, named): (Option<&Value>, Kwargs) = from_args(args)?;
                 let names: Vec<String> = named.args().map(str::to_owned).collect();
                 for (key, value) in more.map(pairs_of).transpose()?.unwrap_or_default() {
-                    self.put(key, value)?;
+                    self.put(key, &value)?;
                 }
                 for name in names {
-                    self.put(Value::from(name.as_str()), named.get::<Value>(&name)?)?;
+                    self.put(Value::from(name.as_str()), &named.get::<Value>(&name)?)?;
                 }
                 Ok(Value::from(()))
             }
@@ -137,8 +153,8 @@ impl Object for Mapping {
                 if let Some(old) = self.get_value(key) {
                     return Ok(old);
                 }
-                let value = value.unwrap_or_else(|| Value::from(()));
-                self.put(key.clone(), value.clone())?;
+                let value = growing(&value.unwrap_or_else(|| Value::from(())))?;
+                self.put(key.clone(), &value)?;
                 Ok(value)
             }
             "pop" => {

@@ -1,6 +1,8 @@
 //! Between the engine's values and JSON.
 
-use minijinja::value::{Serde, Value, ValueKind};
+use std::sync::Arc;
+
+use minijinja::value::{Enumerator, Object, Serde, Value, ValueKind};
 use minijinja::{Error, ErrorKind};
 use serde_json::Value as Json;
 
@@ -9,7 +11,36 @@ const DEPTH_MAX: usize = 64;
 
 /// `json` for templates.
 pub(super) fn from_json(json: &Json) -> Value {
-    Value::from(Serde(json))
+    match json {
+        Json::Array(items) => Value::from(items.iter().map(from_json).collect::<Vec<_>>()),
+        Json::Object(map) => {
+            mapping(map.iter().map(|(key, item)| (key.as_str(), from_json(item))).collect())
+        }
+        plain => Value::from(Serde(plain)),
+    }
+}
+
+/// A mapping of `pairs`, in their order.
+pub(super) fn mapping(pairs: Vec<(&str, Value)>) -> Value {
+    let may_be_other = |key: &str| key.parse::<f64>().is_ok() || key.parse::<bool>().is_ok();
+    let is_numbered = pairs.iter().any(|(key, _)| may_be_other(key));
+    let map = Value::from_pairs(pairs);
+    if is_numbered { Value::from_object(Numbered(map)) } else { map }
+}
+
+/// A mapping with keys such as `80` or `true`. JSON keeps them as texts; they are found as what they were, too.
+#[derive(Debug)]
+struct Numbered(Value);
+
+impl Object for Numbered {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let key = key.as_str().map_or_else(|| key.to_string().to_lowercase(), str::to_owned);
+        self.0.get_attr(&key).ok().filter(|item| !item.is_undefined())
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.0.try_iter().into_iter().flatten().collect())
+    }
 }
 
 /// `value` as JSON; an undefined value anywhere in it is an error, and so is nesting without end.

@@ -3,6 +3,7 @@
 use minijinja::value::{Tuple, Value, ValueKind, from_args};
 use minijinja::{Error, ErrorKind, State};
 
+use super::changeable::CHANGING;
 use super::filters::{invalid, items_of, pairs_of, text_of};
 
 /// Calls `method` of a value of the engine's own.
@@ -12,6 +13,19 @@ pub(super) fn call(
     method: &str,
     args: &[Value],
 ) -> Result<Value, Error> {
+    if let ("split" | "rsplit", [first @ .., named]) = (method, args)
+        && named.is_kwargs()
+    {
+        let by_name = |name| named.get_attr(name).ok().filter(|it| !it.is_undefined());
+        let by_place = [first.first().cloned().or(by_name("sep")), by_name("maxsplit")];
+        return call(state, value, method, &by_place.map(Value::from));
+    }
+    if let (Some(text), "find", [part, from]) = (value.as_str(), method, args) {
+        let from = usize::try_from(from.clone())?;
+        let rest: String = text.chars().skip(from).collect();
+        let before = rest.split_once(&text_of(part)?).map(|(before, _)| before.chars().count());
+        return Ok(before.map_or(Value::from(-1), |before| Value::from(from + before)));
+    }
     match minijinja_contrib::pycompat::unknown_method_callback(state, value, method, args) {
         Err(error) if error.kind() == ErrorKind::UnknownMethod => {}
         result => return result,
@@ -117,9 +131,10 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
 
 fn mapping(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
     match method {
-        "copy" => Ok(value.clone()),
-        // A mapping of a template does not change: what it would be is given.
-        "update" => Err(invalid("a mapping does not change here; write `| combine(…)`")),
+        "copy" => Ok(Value::from_pairs(pairs_of(value)?)),
+        _ if CHANGING.contains(&method) => {
+            Err(invalid("a mapping does not change here; write `| combine(…)`"))
+        }
         "has_key" => {
             let (key,): (&Value,) = from_args(args)?;
             Ok(Value::from(pairs_of(value)?.iter().any(|(known, _)| known == key)))
@@ -141,10 +156,10 @@ fn list(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
             let (item,): (&Value,) = from_args(args)?;
             Ok(Value::from(items_of(value)?.iter().filter(|known| *known == item).count()))
         }
-        "copy" => Ok(value.clone()),
-        "append" | "extend" | "insert" | "remove" | "pop" | "sort" | "reverse" => Err(invalid(
-            format!("a list does not change here: `.{method}()`; write `+ […]` or a filter"),
-        )),
+        "copy" => items_of(value).map(Value::from),
+        _ if CHANGING.contains(&method) => Err(invalid(format!(
+            "a list does not change here: `.{method}()`; write `+ […]` or a filter"
+        ))),
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }
 }

@@ -13,9 +13,11 @@
 //!
 //! Knows nothing of files, hosts and playbooks.
 
+mod changeable;
 mod condition;
 mod engine;
 mod error;
+mod file;
 mod filters;
 mod forgiving;
 mod growing;
@@ -24,8 +26,10 @@ mod json;
 mod lookups;
 mod methods;
 mod outside;
+mod pieces;
 mod python;
 mod scope;
+mod spelling;
 mod vars;
 mod version;
 
@@ -33,6 +37,7 @@ pub use engine::{
     Engine, Evaluated, OMIT, OUTPUT_BYTES_MAX, Rendered, is_safe_name, with_ends, without_end,
 };
 pub use error::{ErrorKind, TemplateError};
+pub use file::TemplateFile;
 pub use header::Syntax;
 pub use outside::{Entry, Outside, Plugin, Request};
 pub use python::{json_text, plain_text};

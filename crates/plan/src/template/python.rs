@@ -6,7 +6,9 @@ use serde_json::Value as Json;
 
 /// How the text looks.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Looks {
+pub(super) struct Looks<'a> {
+    /// What stands between items, and between key and value.
+    pub(super) separators: Option<(&'a str, &'a str)>,
     /// Letters beyond ASCII are escaped.
     pub(super) ascii: bool,
     /// Keys in order.
@@ -17,7 +19,7 @@ pub(super) struct Looks {
 
 /// `value` as Python writes JSON: with a blank behind each comma and colon.
 pub fn json_text(value: &Json) -> String {
-    json(value, Looks::default())
+    json(value, Looks { ascii: true, ..Looks::default() })
 }
 
 /// `value` as a text: a text as it is, a truth as Python writes it, all else as JSON.
@@ -31,13 +33,13 @@ pub fn plain_text(value: &Json) -> String {
 }
 
 /// `value` as `json.dumps` writes it: with a blank behind commas and colons.
-pub(super) fn json(value: &Json, looks: Looks) -> String {
+pub(super) fn json(value: &Json, looks: Looks<'_>) -> String {
     let mut out = String::new();
     write(&mut out, value, looks, 0);
     out
 }
 
-fn write(out: &mut String, value: &Json, looks: Looks, level: usize) {
+fn write(out: &mut String, value: &Json, looks: Looks<'_>, level: usize) {
     match value {
         Json::Array(items) if !items.is_empty() => {
             out.push('[');
@@ -56,7 +58,7 @@ fn write(out: &mut String, value: &Json, looks: Looks, level: usize) {
             for (at, (key, item)) in entries.into_iter().enumerate() {
                 separate(out, at, looks, level + 1);
                 string(out, key, looks.ascii);
-                out.push_str(": ");
+                out.push_str(looks.separators.map_or(": ", |(_, key)| key));
                 write(out, item, looks, level + 1);
             }
             close(out, '}', looks, level);
@@ -66,21 +68,21 @@ fn write(out: &mut String, value: &Json, looks: Looks, level: usize) {
     }
 }
 
-fn separate(out: &mut String, at: usize, looks: Looks, level: usize) {
+fn separate(out: &mut String, at: usize, looks: Looks<'_>, level: usize) {
     if at > 0 {
-        out.push(',');
+        out.push_str(looks.separators.map_or(",", |(item, _)| item));
     }
     match looks.indent {
         Some(indent) => {
             out.push('\n');
             out.extend(std::iter::repeat_n(' ', indent * level));
         }
-        None if at > 0 => out.push(' '),
+        None if at > 0 && looks.separators.is_none() => out.push(' '),
         None => {}
     }
 }
 
-fn close(out: &mut String, bracket: char, looks: Looks, level: usize) {
+fn close(out: &mut String, bracket: char, looks: Looks<'_>, level: usize) {
     if let Some(indent) = looks.indent {
         out.push('\n');
         out.extend(std::iter::repeat_n(' ', indent * level));
@@ -119,7 +121,7 @@ mod tests {
             json(&value, plain),
             r#"{"b": [1, "\u00fc\ud83d\ude00"], "a": {}, "c": {"d": null}}"#
         );
-        let nice = Looks { ascii: false, sort_keys: true, indent: Some(2) };
+        let nice = Looks { ascii: false, sort_keys: true, indent: Some(2), separators: None };
         assert_eq!(
             json(&value, nice),
             "{\n  \"a\": {},\n  \"b\": [\n    1,\n    \"ü😀\"\n  ],\n  \"c\": {\n    \"d\": null\n  }\n}"

@@ -176,7 +176,7 @@ impl Scope {
             return Some(value.clone());
         }
         if let Some(error) = self.enter(&key) {
-            return Some(self.run.fail(error));
+            return self.in_parts(name, json, &error).or_else(|| Some(self.run.fail(error)));
         }
         let result = evaluate_json(self, json);
         self.run.active.lock().pop();
@@ -186,8 +186,9 @@ impl Scope {
                 Some(value)
             }
             Err(error) if error.kind == ErrorKind::Undefined => {
-                self.run.undefined.lock().push(format!("in variable `{name}`: {error}"));
-                None
+                let message = format!("in variable `{name}`: {error}");
+                self.run.undefined.lock().push(message.clone());
+                self.in_parts(name, json, &TemplateError { message, ..error })
             }
             Err(error) if self.run.failure().is_some() => Some(self.run.fail(error)),
             Err(error) => Some(self.run.fail(TemplateError {
@@ -195,6 +196,21 @@ impl Scope {
                 ..error
             })),
         }
+    }
+
+    /// The mapping `name`, which cannot be rendered as a whole because of `error`.
+    fn in_parts(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
+        let map = json.as_object().filter(|map| !map.contains_key(crate::yaml::VAULT_KEY))?.clone();
+        let (env, vars, run) =
+            (Arc::clone(&self.env), self.vars.clone(), Arc::downgrade(&self.run));
+        Some(Value::from_object(Parts {
+            name: name.to_owned(),
+            map,
+            error: error.clone(),
+            env,
+            vars,
+            run,
+        }))
     }
 
     fn enter(&self, key: &Key) -> Option<TemplateError> {
@@ -220,6 +236,44 @@ impl Scope {
     }
 }
 
+/// A mapping whose values are rendered one by one: one may need another, or be undefined and never used.
+struct Parts {
+    name: String,
+    map: serde_json::Map<String, Json>,
+    /// What is wrong with the whole.
+    error: TemplateError,
+    env: Arc<Environment<'static>>,
+    vars: Vars,
+    /// Weak, as the run keeps values.
+    run: std::sync::Weak<Run>,
+}
+
+/// Names only: values may be secret.
+impl std::fmt::Debug for Parts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.map.keys()).finish()
+    }
+}
+
+impl Object for Parts {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let scope =
+            Scope { env: Arc::clone(&self.env), vars: self.vars.clone(), run: self.run.upgrade()? };
+        scope.render(&format!("{}.{key}", self.name), self.map.get(&key.to_string())?)
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        if let Some(run) = self.run.upgrade() {
+            run.fail(self.error.clone());
+        }
+        Enumerator::Empty
+    }
+
+    fn enumerator_len(self: &Arc<Self>) -> Option<usize> {
+        Some(self.map.len())
+    }
+}
+
 /// A scope with names of a template above it: what `{% for %}` and `{% set %}` made.
 #[derive(Debug)]
 struct Named {
@@ -229,8 +283,9 @@ struct Named {
 
 impl Object for Named {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let own = self.names.get_item(key).ok().filter(|value| !value.is_undefined());
-        own.or_else(|| self.scope.get_value(key))
+        // One that is undefined hides a variable of its name, too.
+        let is_own = self.names.try_iter().ok()?.any(|name| name == *key);
+        if is_own { self.names.get_item(key).ok() } else { self.scope.get_value(key) }
     }
 }
 

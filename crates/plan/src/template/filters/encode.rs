@@ -27,6 +27,17 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "b64decode", b64decode);
     add_filter(env, "to_json", |value, args| json_text(value, args, false));
     add_filter(env, "to_nice_json", |value, args| json_text(value, args, true));
+    // Jinja's own: keys are in order, and it may stand in HTML.
+    add_filter(env, "tojson", |value, args| {
+        let indent = args.whole("indent")?.and_then(|indent| usize::try_from(indent).ok());
+        let looks = python::Looks { ascii: true, sort_keys: true, indent, separators: None };
+        let escape =
+            |text: String, sign: char| text.replace(sign, &format!("\\u{:04x}", u32::from(sign)));
+        Ok(Value::from("<>&'".chars().fold(python::json(&to_json(value)?, looks), escape)))
+    });
+    add_filter(env, "pprint", |value, _| {
+        Ok(Value::from(format!("{:?}", from_json(&to_json(value)?))))
+    });
     add_filter(env, "to_yaml", |value, args| yaml_text(value, args, Looks::default()));
     add_filter(env, "to_nice_yaml", |value, args| {
         let looks = Looks { indent: 4, flow: Some(false), ..Looks::default() };
@@ -76,14 +87,19 @@ fn b64decode(value: &Value, args: &mut Args) -> Result<Value, Error> {
 }
 
 fn json_text(value: &Value, args: &mut Args, nice: bool) -> Result<Value, Error> {
-    let mut looks = python::Looks { ascii: true, sort_keys: nice, indent: nice.then_some(4) };
+    let mut looks =
+        python::Looks { ascii: true, sort_keys: nice, indent: nice.then_some(4), separators: None };
     // Only the nicer one has an argument by place.
     if let Some(indent) = args.whole("indent")? {
         looks.indent = usize::try_from(indent).ok();
     }
     looks.sort_keys = args.flag("sort_keys", looks.sort_keys)?;
     looks.ascii = args.flag("ensure_ascii", true)?;
-    for ignored in ["vault_to_text", "preprocess_unsafe", "profile", "separators", "default"] {
+    let separators = args.next("separators")?.map(|pair| super::items_of(&pair)).transpose()?;
+    if let Some([item, key]) = separators.as_deref() {
+        looks.separators = item.as_str().zip(key.as_str());
+    }
+    for ignored in ["vault_to_text", "preprocess_unsafe", "profile", "default"] {
         args.next(ignored)?;
     }
     Ok(Value::from(python::json(&to_json(value)?, looks)))

@@ -1,10 +1,9 @@
-//! Filters on lists: sets, combinations, chance.
+//! Filters on lists: sets, combinations.
 
 use minijinja::value::{Tuple, Value, ValueKind};
 use minijinja::{Environment, Error};
 
 use super::{Args, add_filter, invalid, items_of, pairs_of, text_of};
-use crate::template::scope::outside;
 
 /// Deepest nesting that `flatten` follows.
 const DEPTH_MAX: usize = 64;
@@ -62,16 +61,6 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "zip", |list, args| zip(list, args, false));
     add_filter(env, "zip_longest", |list, args| zip(list, args, true));
     add_filter(env, "subelements", subelements);
-    add_filter(env, "shuffle", |list, args| {
-        let seed = args.next("seed")?;
-        let mut items = items_of(list)?;
-        let mut chance = Chance::new(seed.as_ref())?;
-        for last in (1..items.len()).rev() {
-            items.swap(last, chance.below(last + 1)?);
-        }
-        Ok(Value::from(items))
-    });
-    add_filter(env, "random", random);
 }
 
 /// The list that a filter compares with.
@@ -257,51 +246,4 @@ pub(in crate::template) fn below(
         found.extend(items_of(&list)?.into_iter().map(|item| vec![element.clone(), item]));
     }
     Ok(found)
-}
-
-fn random(value: &Value, args: &mut Args) -> Result<Value, Error> {
-    let start = args.whole("start")?;
-    let step = args.whole("step")?.filter(|step| *step != 0).unwrap_or(1);
-    let seed = args.next("seed")?;
-    let mut chance = Chance::new(seed.as_ref())?;
-    if let Some(end) = value.as_i64().filter(|_| value.is_integer()) {
-        let start = start.unwrap_or(0);
-        let count = usize::try_from((end - start + step - step.signum()) / step).unwrap_or(0);
-        let chosen = i64::try_from(chance.below(count)?).unwrap_or(0);
-        return Ok(Value::from(start + chosen * step));
-    }
-    let items = items_of(value)?;
-    let chosen = chance.below(items.len())?;
-    Ok(items.get(chosen).cloned().unwrap_or_default())
-}
-
-/// Chance: from outside, or the same again for a seed. Python's numbers for a seed are others.
-struct Chance(Option<u64>);
-
-impl Chance {
-    fn new(seed: Option<&Value>) -> Result<Self, Error> {
-        let Some(seed) = seed.filter(|seed| !seed.is_none()) else { return Ok(Self(None)) };
-        let hash = <sha2::Sha256 as sha2::Digest>::digest(text_of(seed)?);
-        let start = hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte));
-        Ok(Self(Some(start)))
-    }
-
-    /// A number below `end`.
-    fn below(&mut self, end: usize) -> Result<usize, Error> {
-        if end == 0 {
-            return Err(invalid("there is nothing to choose from"));
-        }
-        let number = if let Some(state) = &mut self.0 {
-            // SplitMix64.
-            *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            mixed ^ (mixed >> 31)
-        } else {
-            let mut bytes = [0; 8];
-            outside()?.random(&mut bytes).map_err(invalid)?;
-            u64::from_le_bytes(bytes)
-        };
-        Ok(usize::try_from(number % end as u64).unwrap_or(0))
-    }
 }

@@ -2,7 +2,9 @@
 
 mod addresses;
 mod args;
+mod chance;
 mod cron;
+mod cycler;
 mod encode;
 mod hashes;
 mod k3s;
@@ -40,6 +42,7 @@ pub(super) use paths::{dirname, expand_home, join, normal};
 /// (`ansible.builtin.…`).
 pub(super) fn register(env: &mut Environment<'static>) {
     addresses::register(env);
+    chance::register(env);
     cron::register(env);
     encode::register(env);
     hashes::register(env);
@@ -59,6 +62,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
             .map_err(|error| Error::new(ErrorKind::InvalidOperation, error.message))
     });
     env.add_function(GROWING, |value: Value| growing(&value));
+    env.add_function("cycler", cycler::cycler);
+    env.add_function("joiner", minijinja_contrib::globals::joiner);
     env.add_function("undef", |hint: Option<String>| {
         let why = hint.unwrap_or_else(|| "the value is left undefined on purpose".to_owned());
         Err::<Value, _>(Error::new(ErrorKind::UndefinedError, why))
@@ -66,8 +71,30 @@ pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function(PERCENT, |format: &str, operand: Value| {
         let operands =
             if operand.is_tuple() { operand.try_iter()?.collect() } else { vec![operand] };
-        minijinja::formatting::format(minijinja::formatting::FormatStyle::Printf, format, &operands)
+        printf(format, operands)
     });
+    env.add_filter("format", |format: &str, operands: Rest<Value>, named: Kwargs| {
+        printf(format, if operands.is_empty() { vec![Value::from(named)] } else { operands.0 })
+    });
+    add_filter(env, "last", |value, _| match value.as_str() {
+        Some(text) => Ok(text.chars().last().map(Value::from).unwrap_or_default()),
+        None => Ok(value.try_iter()?.last().unwrap_or_default()),
+    });
+}
+
+/// Python's `%`: `%d` cuts a fraction off.
+fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
+    if operands.iter().any(Value::is_undefined) {
+        return Err(undefined());
+    }
+    let places = format.replace("%%", "");
+    let kinds = places.split('%').skip(1).map(|rest| rest.chars().find(char::is_ascii_alphabetic));
+    for (operand, kind) in operands.iter_mut().zip(kinds) {
+        if matches!(kind, Some('d' | 'i')) && operand.is_number() && !operand.is_integer() {
+            *operand = i64::try_from(Value::from(f64::try_from(operand.clone())?.trunc()))?.into();
+        }
+    }
+    minijinja::formatting::format(minijinja::formatting::FormatStyle::Printf, format, &operands)
 }
 
 /// The environment of `scope` with the filter or test for want of which a template failed, if the project

@@ -130,7 +130,9 @@ fn round(value: &Value, args: &mut Args) -> Result<Value, Error> {
         "floor" => moved.floor(),
         _ => return Err(invalid("`method` is common, ceil or floor")),
     };
-    Ok(Value::from(rounded / factor))
+    let rounded = Value::from(rounded / factor);
+    let whole = rounded.as_i64().filter(|_| value.is_integer() && method == "common");
+    Ok(whole.map_or(rounded, Value::from))
 }
 
 /// `10M`, `1.5 GB`, or a bare number with a unit of its own.

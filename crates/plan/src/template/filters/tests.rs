@@ -17,6 +17,13 @@ pub(super) fn register(env: &mut Environment<'static>) {
         add_test(env, name, version);
     }
     add_test(env, "truthy", truthy);
+    // In Python all is one that has a length and takes `[…]`.
+    env.add_test("sequence", |value: &Value| {
+        matches!(
+            value.kind(),
+            ValueKind::Seq | ValueKind::Iterable | ValueKind::Map | ValueKind::String
+        )
+    });
     add_test(env, "callable", |_, _| Ok(false));
     add_test(env, "falsy", |value, args| truthy(value, args).map(|truthy| !truthy));
     add_test(env, "contains", |list, args| {

@@ -13,7 +13,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
     env.add_filter("ansible.builtin.mandatory", mandatory);
     add_filter(env, "bool", |value, _| Ok(Value::from(to_bool(value))));
     add_filter(env, "ternary", |value, args| {
-        let (yes, no) = (args.need("true_val")?, args.need("false_val")?);
+        // The one that is not chosen may be undefined.
+        let both = args.any("true_val")?.zip(args.any("false_val")?);
+        let (yes, no) = both.ok_or_else(|| invalid("`ternary` needs two values"))?;
         let none = args.next("none_val")?.filter(|none| !none.is_none());
         Ok(match none {
             Some(none) if value.is_none() => none,

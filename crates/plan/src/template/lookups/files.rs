@@ -4,20 +4,20 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use minijinja::Error;
 use minijinja::value::{Value, ValueKind};
-use minijinja::{Environment, Error};
 
 use super::{Args, Call, invalid, items_of, outside};
-use crate::template::engine::{render_text, with_ends, without_end};
+use crate::template::file::{TemplateFile, render};
 use crate::template::filters::{dirname, expand_home, join, normal, pairs_of, text_of};
-use crate::template::header::{self, Syntax};
+use crate::template::header::Syntax;
 use crate::template::json::to_json;
 use crate::template::scope::Scope;
 use crate::template::vars::Var;
 use crate::vault;
 
 /// Directories in which files are looked for, the nearest first.
-fn search_path(scope: &Scope) -> Vec<String> {
+pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {
     let path = scope.look_up("ansible_search_path").and_then(|path| items_of(&path).ok());
     let mut path: Vec<String> = path.into_iter().flatten().map(|part| part.to_string()).collect();
     let more = ["role_path", "playbook_dir"].into_iter().filter_map(|name| scope.look_up(name));
@@ -53,7 +53,7 @@ fn find(scope: &Scope, kind: &str, name: &str) -> Result<Option<String>, Error> 
 }
 
 /// The text of a file; what is encrypted is opened and is a secret.
-fn text(scope: &Scope, path: &str) -> Result<String, Error> {
+pub(in crate::template) fn text(scope: &Scope, path: &str) -> Result<String, Error> {
     let bytes = outside()?.read(Path::new(path)).map_err(invalid)?;
     let bytes = bytes.ok_or_else(|| invalid(format!("{path} is not there")))?;
     let text =
@@ -68,8 +68,13 @@ fn text(scope: &Scope, path: &str) -> Result<String, Error> {
 
 /// The text of the file that is called `name`.
 pub(super) fn found_text(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
+    text(scope, &found_path(scope, kind, name)?)
+}
+
+/// Where the file is that is called `name`.
+fn found_path(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
     if let Some(path) = find(scope, kind, name)? {
-        return text(scope, &path);
+        return Ok(path);
     }
     let places = search_path(scope).join(", ");
     Err(invalid(format!("there is no file `{name}` in {places}, nor in `{kind}/` there")))
@@ -114,20 +119,12 @@ pub(super) fn template(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, E
     }
     let mut found = Vec::new();
     for name in call.texts()? {
-        let text = found_text(call.scope, "templates", &name)?;
-        let failed =
-            |error: crate::template::TemplateError| invalid(format!("{name}: {}", error.message));
-        let mut syntax = syntax.clone();
-        let body = header::split(&text, &mut syntax).map_err(failed)?;
+        let path = found_path(call.scope, "templates", &name)?;
+        let file = TemplateFile { name: &name, path: &path, text: &text(call.scope, &path)? };
         let mut scope = call.scope.clone();
-        scope.vars = scope.vars.with(own.clone());
-        if !syntax.is_usual() {
-            let mut env = Environment::clone(&scope.env);
-            env.set_syntax(syntax.config(scope.env.syntax()).map_err(failed)?);
-            scope.env = std::sync::Arc::new(env);
-        }
-        let text = render_text(&scope, without_end(body)).map_err(failed)?;
-        found.push(Value::from(with_ends(body, text)));
+        scope.vars.push(own.clone());
+        let text = render(scope, file, syntax.clone());
+        found.push(text.map_err(|error| invalid(format!("{name}: {}", error.message)))?.into());
     }
     Ok(found)
 }

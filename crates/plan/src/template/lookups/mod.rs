@@ -5,6 +5,8 @@ mod lists;
 mod outer;
 mod tables;
 
+pub(super) use files::{search_path, text as text_of_file};
+
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error};
 use serde_json::{Map, Value as Json};

@@ -1,0 +1,84 @@
+//! Finds the lists and mappings that a template changes, and makes them [`super::growing`] ones.
+
+use std::collections::BTreeSet;
+
+use minijinja::machinery::Token;
+use minijinja::syntax::SyntaxConfig;
+
+use super::forgiving::GROWING;
+use super::pieces::{Change, Piece, WORDS, changed, closing, operand_start, pieces, rest_of_tag};
+
+/// Python's methods that change their list or mapping.
+pub(super) const CHANGING: [&str; 10] = [
+    "append",
+    "clear",
+    "extend",
+    "insert",
+    "pop",
+    "remove",
+    "reverse",
+    "setdefault",
+    "sort",
+    "update",
+];
+
+/// `text` in which they may change; nothing when there are none.
+pub(super) fn changeable(text: &str, syntax: &SyntaxConfig) -> Option<String> {
+    let pieces = pieces(text, false, syntax)?;
+    let names = changed_names(&pieces);
+    let changes = (0..pieces.len()).filter_map(|at| assigned(text, &pieces, at, &names));
+    let made = changed(text, changes.flatten().collect());
+    if names.is_empty() {
+        return made;
+    }
+    // They may be variables of the playbook. As in Ansible, those change for this template alone.
+    let (open, close) = syntax.block_delimiters();
+    let own = names.iter().map(|name| format!("{open} set {name} = {GROWING}({name}) +{close}"));
+    Some(own.chain([made.unwrap_or_else(|| text.to_owned())]).collect())
+}
+
+fn word<'a>(pieces: &[Piece<'a>], at: usize) -> Option<&'a str> {
+    match pieces.get(at)?.token {
+        Token::Ident(word) => Some(word),
+        _ => None,
+    }
+}
+
+/// The variables in which something is changed, and those that a loop takes such a one from.
+fn changed_names<'a>(pieces: &[Piece<'a>]) -> BTreeSet<&'a str> {
+    let owner = |dot: usize| {
+        let is_call = matches!(pieces.get(dot)?.token, Token::Dot)
+            && CHANGING.contains(&word(pieces, dot + 1)?)
+            && matches!(pieces.get(dot + 2)?.token, Token::ParenOpen);
+        word(pieces, operand_start(pieces, is_call.then_some(dot)?.checked_sub(1)?)?)
+    };
+    let mut names: BTreeSet<&str> = (0..pieces.len()).filter_map(owner).collect();
+    for at in (1..pieces.len()).rev().filter(|at| word(pieces, *at) == Some("in")) {
+        if word(pieces, at - 1).is_some_and(|item| names.contains(item)) {
+            names.extend(word(pieces, at + 1));
+        }
+    }
+    names.retain(|name| !WORDS.contains(name) && !matches!(*name, "loop" | "self" | GROWING));
+    names
+}
+
+/// Around what is behind the `=` at `at`, if that is written out, or `set` gives it to one of `names`.
+fn assigned(
+    text: &str,
+    pieces: &[Piece<'_>],
+    at: usize,
+    names: &BTreeSet<&str>,
+) -> Option<[Change; 2]> {
+    let sign = pieces.get(at).filter(|piece| matches!(piece.token, Token::Assign))?;
+    let is_named =
+        word(pieces, at.checked_sub(2)?) == Some("set") && names.contains(word(pieces, at - 1)?);
+    let end = match pieces.get(at + 1)?.token {
+        Token::Ident("namespace") => return None,
+        _ if is_named => *rest_of_tag(pieces, at).last()?,
+        Token::BracketOpen | Token::BraceOpen => closing(pieces, at + 1)? + 1,
+        _ => return None,
+    };
+    let end = pieces.get(end)?;
+    matches!(end.token, Token::BlockEnd | Token::Comma | Token::ParenClose)
+        .then(|| [sign.becomes(format!("= {GROWING}(")), end.between(text, ")", "")])
+}

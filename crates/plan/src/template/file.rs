@@ -1,0 +1,71 @@
+//! A template in a file of a playbook or role, and the templates that it includes, imports or extends.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use minijinja::Environment;
+
+use super::engine::{included, render_text, with_ends, with_plain_ends, without_end};
+use super::error::TemplateError;
+use super::filters::dirname;
+use super::header::{self, Syntax};
+use super::lookups::{search_path, text_of_file};
+use super::scope::Scope;
+use super::vars::Var;
+
+/// A template that was read from a file.
+#[derive(Clone, Copy, Debug)]
+pub struct TemplateFile<'a> {
+    /// What the playbook calls it.
+    pub name: &'a str,
+    /// Where it was found.
+    pub path: &'a str,
+    /// What is in it.
+    pub text: &'a str,
+}
+
+/// What Ansible makes of `file`.
+pub(super) fn render(
+    mut scope: Scope,
+    file: TemplateFile<'_>,
+    mut syntax: Syntax,
+) -> Result<String, TemplateError> {
+    let body = header::split(file.text, &mut syntax)?;
+    let own = [("template_path", file.name), ("template_fullpath", file.path)];
+    let own = own.map(|(name, text)| (name.to_owned(), Var::Plain(text.into())));
+    scope.vars.push(BTreeMap::from(own));
+    let mut env = Environment::clone(&scope.env);
+    if !syntax.is_usual() {
+        env.set_syntax(syntax.config(scope.env.syntax())?);
+    }
+    load_around(&mut env, scope.clone(), dirname(file.path));
+    scope.env = Arc::new(env);
+    let text = with_ends(body, render_text(&scope, without_end(body))?);
+    Ok(match &syntax.newline {
+        Some(newline) => text.replace('\n', newline),
+        None => text,
+    })
+}
+
+/// Has `env` look for templates in the role, beside the playbook, and in `directory`.
+fn load_around(env: &mut Environment<'static>, scope: Scope, directory: String) {
+    let Some(outside) = scope.vars.outside().cloned() else { return };
+    let syntax = env.syntax().clone();
+    // Two roles may have templates of one name.
+    env.clear_templates();
+    env.set_loader(move |name| {
+        if name.split('/').any(|part| part == "..") {
+            return Ok(None);
+        }
+        let places = search_path(&scope).into_iter().chain([directory.clone()]);
+        let found = places
+            .flat_map(|place| [format!("{place}/templates/{name}"), format!("{place}/{name}")])
+            .find(|path| outside.look(Path::new(path)).is_some_and(|entry| entry.is_file));
+        let Some(path) = found else {
+            return Ok(scope.env.get_template(name).ok().map(|other| other.source().to_owned()));
+        };
+        let text = text_of_file(&scope, &path)?;
+        Ok(Some(included(without_end(&with_plain_ends(&text)), &syntax)))
+    });
+}

@@ -1,0 +1,86 @@
+//! `random` and `shuffle`. With a seed they give Python's numbers: playbooks spread cron jobs over the hour and make
+//! salts so, and other numbers would change every host.
+
+use minijinja::{Environment, Error, Value};
+use rand_mt::Mt;
+use sha2::{Digest as _, Sha512};
+
+use super::{Args, add_filter, invalid, items_of, text_of};
+use crate::template::scope::outside;
+
+pub(super) fn register(env: &mut Environment<'static>) {
+    add_filter(env, "shuffle", |list, args| {
+        let seed = args.next("seed")?;
+        let mut items = items_of(list)?;
+        let mut chance = Chance::new(seed.as_ref())?;
+        for last in (1..items.len()).rev() {
+            items.swap(last, chance.below(last + 1)?);
+        }
+        Ok(Value::from(items))
+    });
+    add_filter(env, "random", random);
+}
+
+fn random(value: &Value, args: &mut Args) -> Result<Value, Error> {
+    let start = args.whole("start")?;
+    let step = args.whole("step")?.filter(|step| *step != 0).unwrap_or(1);
+    let seed = args.next("seed")?;
+    let mut chance = Chance::new(seed.as_ref())?;
+    if let Some(end) = value.as_i64().filter(|_| value.is_integer()) {
+        let start = start.unwrap_or(0);
+        let count = usize::try_from((end - start + step - step.signum()) / step).unwrap_or(0);
+        let chosen = i64::try_from(chance.below(count)?).unwrap_or(0);
+        return Ok(Value::from(start + chosen * step));
+    }
+    let items = items_of(value)?;
+    let chosen = chance.below(items.len())?;
+    Ok(items.get(chosen).cloned().unwrap_or_default())
+}
+
+/// Python's generator for a seed; without one, the system's.
+struct Chance(Option<Mt>);
+
+impl Chance {
+    /// Python makes one long number of a seed, whose words of 32 bits are the key, the lowest first.
+    fn new(seed: Option<&Value>) -> Result<Self, Error> {
+        let Some(seed) = seed.filter(|seed| !seed.is_none()) else { return Ok(Self(None)) };
+        let number = if let Some(number) = seed.as_i64() {
+            number.unsigned_abs().to_be_bytes().to_vec()
+        } else {
+            let text = text_of(seed)?;
+            [text.as_bytes(), &Sha512::digest(&text)[..]].concat()
+        };
+        let word = |bytes: &[u8]| bytes.iter().fold(0, |word, byte| word << 8 | u32::from(*byte));
+        let mut key: Vec<u32> = number.rchunks(4).map(word).collect();
+        while key.len() > 1 && key.last() == Some(&0) {
+            key.pop();
+        }
+        Ok(Self(Some(Mt::new_with_key(key))))
+    }
+
+    /// A number of 1 to 64 bits.
+    fn bits(&mut self, count: u32) -> Result<u64, Error> {
+        if count > 32 {
+            return Ok(self.bits(32)? | self.bits(count - 32)? << 32);
+        }
+        let mut bytes = [0; 4];
+        match &mut self.0 {
+            Some(seeded) => bytes = seeded.next_u32().to_le_bytes(),
+            None => outside()?.random(&mut bytes).map_err(invalid)?,
+        }
+        Ok(u64::from(u32::from_le_bytes(bytes) >> (32 - count)))
+    }
+
+    /// A number below `end`.
+    fn below(&mut self, end: usize) -> Result<usize, Error> {
+        let highest =
+            end.checked_ilog2().ok_or_else(|| invalid("there is nothing to choose from"))?;
+        loop {
+            if let Ok(number) = usize::try_from(self.bits(highest + 1)?)
+                && number < end
+            {
+                return Ok(number);
+            }
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Jinja's `cycler`: values in turn.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use minijinja::value::{Object, ObjectRepr, Rest, Value};
+use minijinja::{Error, ErrorKind, State};
+
+pub(super) fn cycler(items: Rest<Value>) -> Value {
+    Value::from_object(Cycler { items: items.0, turn: AtomicUsize::new(0) })
+}
+
+#[derive(Debug)]
+struct Cycler {
+    items: Vec<Value>,
+    turn: AtomicUsize,
+}
+
+impl Cycler {
+    fn at(&self, turn: usize) -> Option<Value> {
+        self.items.get(turn.checked_rem(self.items.len())?).cloned()
+    }
+}
+
+impl Object for Cycler {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Plain
+    }
+
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        self.at(self.turn.load(Relaxed)).filter(|_| key.as_str() == Some("current"))
+    }
+
+    fn call_method(
+        self: &Arc<Self>,
+        _: &mut State<'_, '_>,
+        method: &str,
+        _: &[Value],
+    ) -> Result<Value, Error> {
+        match method {
+            "next" => Ok(self.at(self.turn.fetch_add(1, Relaxed)).unwrap_or_default()),
+            "reset" => {
+                self.turn.store(0, Relaxed);
+                Ok(Value::from(()))
+            }
+            _ => Err(Error::from(ErrorKind::UnknownMethod)),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! A template as its tokens, and changes to its text.
+
+use minijinja::machinery::{Token, tokenize};
+use minijinja::syntax::SyntaxConfig;
+
+/// Words of the language that are no variables.
+pub(super) const WORDS: [&str; 13] = [
+    "true", "false", "none", "True", "False", "None", "not", "and", "or", "in", "is", "if", "else",
+];
+
+pub(super) struct Piece<'a> {
+    pub(super) token: Token<'a>,
+    pub(super) start: usize,
+    pub(super) end: usize,
+}
+
+/// A part of the text and what stands in its place.
+pub(super) struct Change {
+    pub(super) start: usize,
+    pub(super) end: usize,
+    pub(super) text: String,
+}
+
+pub(super) fn pieces<'a>(
+    text: &'a str,
+    is_expression: bool,
+    syntax: &SyntaxConfig,
+) -> Option<Vec<Piece<'a>>> {
+    tokenize(text, is_expression, syntax.clone())
+        .map(|piece| {
+            let (token, span) = piece.ok()?;
+            Some(Piece { token, start: span.start_offset as usize, end: span.end_offset as usize })
+        })
+        .collect()
+}
+
+/// `text` with the changes made that do not overlap an earlier one; nothing when there is none.
+pub(super) fn changed(text: &str, mut changes: Vec<Change>) -> Option<String> {
+    if changes.is_empty() {
+        return None;
+    }
+    // What is inside of another change is dealt with when that is evaluated.
+    changes.sort_by_key(|change| (change.start, std::cmp::Reverse(change.end)));
+    let mut out = String::with_capacity(text.len() * 2);
+    let mut last = 0;
+    for change in changes {
+        if change.start < last {
+            continue;
+        }
+        out.push_str(text.get(last..change.start)?);
+        out.push_str(&change.text);
+        last = change.end;
+    }
+    out.push_str(text.get(last..)?);
+    Some(out)
+}
+
+/// Where the operand begins that ends with the piece `last`: a name, a literal or something in
+/// brackets, with attributes, subscripts, calls and filters behind it.
+pub(super) fn operand_start(pieces: &[Piece<'_>], last: usize) -> Option<usize> {
+    let mut at = last;
+    loop {
+        let closed = matches!(
+            pieces.get(at)?.token,
+            Token::ParenClose | Token::BracketClose | Token::BraceClose
+        );
+        if closed {
+            at = opening(pieces, at)?;
+        }
+        let Some(before) = at.checked_sub(1) else { return Some(at) };
+        let is_attached = |token: &Token<'_>| match token {
+            Token::Ident(word) => !WORDS.contains(word),
+            Token::ParenClose | Token::BracketClose | Token::Str(_) | Token::String(_) => true,
+            _ => false,
+        };
+        at = match &pieces.get(before)?.token {
+            Token::Dot | Token::Pipe => before.checked_sub(1)?,
+            token if closed && is_attached(token) => before,
+            _ => return Some(at),
+        };
+    }
+}
+
+/// The bracket that the one at `close` belongs to.
+fn opening(pieces: &[Piece<'_>], close: usize) -> Option<usize> {
+    let mut depth = 0_usize;
+    for at in (0..=close).rev() {
+        match pieces.get(at)?.token {
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => depth += 1,
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
+                depth = depth.checked_sub(1)?;
+                if depth == 0 {
+                    return Some(at);
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Where the operand ends that begins with the piece `first`.
+pub(super) fn operand_end(pieces: &[Piece<'_>], first: usize) -> Option<usize> {
+    let mut at = closing(pieces, first)?;
+    loop {
+        at = match pieces.get(at + 1).map(|piece| &piece.token) {
+            Some(Token::Dot | Token::Pipe) => at + 2,
+            Some(Token::ParenOpen | Token::BracketOpen) => closing(pieces, at + 1)?,
+            _ => return Some(at),
+        };
+    }
+}
+
+/// The piece that closes the bracket at `open`; `open` itself where there is none.
+pub(super) fn closing(pieces: &[Piece<'_>], open: usize) -> Option<usize> {
+    let mut depth = 0_usize;
+    for (at, piece) in pieces.iter().enumerate().skip(open) {
+        match piece.token {
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => depth += 1,
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => {
+                depth = depth.checked_sub(1)?;
+            }
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(at);
+        }
+    }
+    None
+}
+
+impl Piece<'_> {
+    /// `text` stands in its place.
+    pub(super) fn becomes(&self, text: String) -> Change {
+        Change { start: self.start, end: self.end, text }
+    }
+
+    /// What is written there, with `before` and `behind` it.
+    pub(super) fn between(&self, text: &str, before: &str, behind: &str) -> Change {
+        self.becomes([before, text.get(self.start..self.end).unwrap_or_default(), behind].concat())
+    }
+}
+
+/// The places from `first` to the end of the tag, that included, which are in no brackets.
+pub(super) fn rest_of_tag(pieces: &[Piece<'_>], first: usize) -> Vec<usize> {
+    let next = |at: &usize| match pieces.get(*at)?.token {
+        Token::BlockEnd | Token::VariableEnd => None,
+        _ => Some(closing(pieces, *at)? + 1),
+    };
+    std::iter::successors(Some(first), next).collect()
+}
