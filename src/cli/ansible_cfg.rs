@@ -52,7 +52,10 @@ impl AnsibleConfig {
             })?,
         };
         let directory = path.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
-        Ok(Self::read(&text, directory, |name| std::env::var(name).ok()))
+        let mut config = Self::read(&text, directory, |name| std::env::var(name).ok());
+        let path = path.and_then(|path| std::path::absolute(path).ok());
+        config.plays.config_file = path.map(|path| path.display().to_string());
+        Ok(config)
     }
 
     /// Understands `text`, whose paths are relative to `directory`; the environment wins.
@@ -95,6 +98,8 @@ impl AnsibleConfig {
                 becomes: is("privilege_escalation.become", "ANSIBLE_BECOME"),
                 become_user: text("privilege_escalation.become_user", "ANSIBLE_BECOME_USER"),
                 force_handlers: is("defaults.force_handlers", "ANSIBLE_FORCE_HANDLERS"),
+                managed: settings.get("defaults.ansible_managed").cloned(),
+                ..PlayDefaults::default()
             },
             remote_user: text("defaults.remote_user", "ANSIBLE_REMOTE_USER"),
             private_key_file: key

@@ -25,6 +25,7 @@ pub mod k3sup;
 pub mod kubeconfig;
 pub mod lab;
 mod leaving;
+pub mod listing;
 pub mod nodes;
 pub mod os;
 pub mod output;

@@ -33,6 +33,15 @@ pub struct Args {
     /// Run handlers on hosts that failed, too
     #[arg(long)]
     pub force_handlers: bool,
+    /// How hosts are reached where neither inventory nor playbook say
+    #[arg(long, short, value_parser = ["ssh", "local", "docker", "podman"])]
+    pub connection: Option<String>,
+    /// Pass over the tasks before the first of this name
+    #[arg(long, value_name = "NAME")]
+    pub start_at_task: Option<String>,
+    /// What is shown in the place of a run
+    #[command(flatten)]
+    pub listing: super::listing::Listing,
     /// How to run
     #[command(flatten)]
     pub run: RunArgs,
@@ -48,6 +57,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     ansible.plays.becomes |= args.becomes;
     ansible.plays.become_user = args.become_user.or(ansible.plays.become_user);
     ansible.plays.force_handlers |= args.force_handlers;
+    ansible.plays.connection = args.connection;
+    ansible.plays.start_at = args.start_at_task;
     if args.run.vault.is_empty() {
         args.run.vault.vault_password_file.extend(ansible.vault_password_file.clone());
     }
@@ -57,6 +68,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         && !args.run.inventory.exists()
     {
         args.run.inventory.clone_from(inventory);
+    }
+    if args.listing.is_wanted() {
+        return args.listing.show(&args.run, &args.playbook, &name);
     }
     let finished = playbook::run(&args.run, &name, Purpose::Own).await?;
     playbook::ended(&finished.summary, args.run.check)

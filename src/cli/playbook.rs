@@ -112,6 +112,28 @@ impl RunArgs {
         self.hosts(Need::Cluster)
     }
 
+    /// Reads the inventory that a playbook needs.
+    pub(super) fn inventory_for(&self, purpose: Purpose) -> Result<Inventory, Failure> {
+        match purpose {
+            // A playbook for this machine alone needs no inventory.
+            Purpose::Own if !self.inventory.exists() && self.inventory == Path::new(INVENTORY) => {
+                self.no_hosts()
+            }
+            Purpose::Own => self.hosts(Need::Hosts),
+            _ => self.cluster(),
+        }
+    }
+
+    /// Where playbooks and templates are found.
+    pub(super) fn library(&self, purpose: Purpose) -> Library {
+        let here = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+        let library = Library::new(self.playbook_dir.as_deref(), &here);
+        match purpose {
+            Purpose::Own => library.of_ones_own().with_shared(self.ansible.shared()),
+            _ => library,
+        }
+    }
+
     /// A run like this one of another playbook: as a part of a verb that asked already.
     pub(super) fn part(&self, limit: Option<String>) -> Self {
         Self {
@@ -195,15 +217,7 @@ pub enum Purpose {
 
 /// Runs `playbook` on the inventory that the arguments name.
 pub async fn run(args: &RunArgs, playbook: &str, purpose: Purpose) -> Result<Finished, Failure> {
-    let inventory = match purpose {
-        // A playbook for this machine alone needs no inventory.
-        Purpose::Own if !args.inventory.exists() && args.inventory == Path::new(INVENTORY) => {
-            args.no_hosts()?
-        }
-        Purpose::Own => args.hosts(Need::Hosts)?,
-        _ => args.cluster()?,
-    };
-    run_on(args, inventory, &mut None, playbook, purpose).await
+    run_on(args, args.inventory_for(purpose)?, &mut None, playbook, purpose).await
 }
 
 /// Runs `playbook` on `inventory`, which may be another than the arguments name. What a person was
@@ -280,11 +294,7 @@ async fn play(
     purpose: Purpose,
     given: Given,
 ) -> Result<Finished, Failure> {
-    let here = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-    let mut library = Library::new(args.playbook_dir.as_deref(), &here);
-    if purpose == Purpose::Own {
-        library = library.of_ones_own().with_shared(args.ansible.shared());
-    }
+    let mut library = args.library(purpose);
     let is_typed = given.text.is_some();
     if let Some(text) = given.text {
         library = library.with_playbook(playbook, text);

@@ -142,3 +142,26 @@ fn a_container_that_a_play_makes_gets_the_small_executor_until_it_needs_the_prog
         assert!(fs::read(at(there)).unwrap() == fs::read(here).unwrap(), "{there} is not {here}");
     }
 }
+
+#[test]
+fn a_playbook_is_listed_without_a_host() {
+    let lab = lab();
+    let play = ["play", "site.yml", "-i", lab.inventory_path()];
+    let with = |more: &[&str]| lab.ok([&play, more].concat());
+    assert_eq!(with(&["--syntax-check"]), "\nplaybook: site.yml\n");
+    assert!(with(&["--list-hosts", "-l", "web2"]).ends_with("    hosts (1):\n      web2\n"));
+    assert!(with(&["--list-tasks"]).contains("    tasks:\n      A directory\tTAGS: []\n"));
+    assert!(
+        with(&["--list-tasks", "--list-tags", "-t", "x"])
+            .ends_with("tasks:\n      TASK TAGS: []\n")
+    );
+    fs::write(lab.dir.path().join("templates/page.j2"), "{% if %}").unwrap();
+    let refused =
+        lab.command_of(support::BINARY.as_ref(), play).arg("--syntax-check").output().unwrap();
+    assert!(
+        !refused.status.success() && shown(&refused).contains("page.j2:1"),
+        "{}",
+        shown(&refused)
+    );
+    assert!(!lab.dir.path().join("labs/play/web1").exists());
+}

@@ -185,7 +185,7 @@ impl Run<'_> {
         let vars = self.vars_of_play(vars);
         let wanted = keywords::said(&self.context.engine, play.gather_facts.as_ref(), true, &vars);
         let tags = &play.inherited.tags;
-        let is_tagged = tags.is_empty() || self.is_wanted(tags);
+        let is_tagged = tags.is_empty() || self.context.options.is_wanted(tags);
         self.context.library.is_ones_own() && is_tagged && wanted.unwrap_or(true)
     }
 

@@ -2,8 +2,8 @@
 
 use serde_json::Value as Json;
 
-use super::Run;
 use super::play::Playing;
+use super::{Options, Run};
 use crate::playbook::program::TaskStep;
 use crate::playbook::{Setting, WaveSize};
 
@@ -27,32 +27,13 @@ impl Run<'_> {
 
     /// Whether `--tags` and `--skip-tags` want this task.
     pub(super) fn is_tagged(&self, step: &TaskStep) -> bool {
-        self.is_wanted(&step.inherited.tags)
+        self.context.options.is_wanted(&step.inherited.tags)
     }
 
-    /// Whether they want what has these tags.
-    pub(super) fn is_wanted(&self, tags: &[String]) -> bool {
-        let has = |word: &str| tags.iter().any(|tag| tag == word);
-        let named = |wanted: &[String]| {
-            let is = |word: &str| wanted.iter().any(|tag| tag == word);
-            tags.iter().any(|tag| is(tag))
-                || (is("tagged") && !tags.is_empty() && !has("never"))
-                || (is("untagged") && tags.is_empty())
-                || (is("all") && !has("never"))
-        };
-        let options = &self.context.options;
-        let wanted = if options.tags.is_empty() {
-            has("always") || !has("never")
-        } else {
-            has("always") || named(&options.tags)
-        };
-        let skipped = options.skip_tags.iter().any(|tag| match tag.as_str() {
-            "all" => !has("always"),
-            "tagged" => !tags.is_empty(),
-            "untagged" => tags.is_empty(),
-            tag => has(tag),
-        });
-        wanted && !skipped
+    /// Whether `step` comes before the task of `--start-at-task`. Once that is reached, none does.
+    pub(super) fn is_before_start(&mut self, step: &TaskStep) -> bool {
+        self.start_at.take_if(|start| is_named(step, start));
+        self.start_at.is_some()
     }
 
     /// How many hosts each wave of a play on `count` hosts has.
@@ -90,4 +71,38 @@ impl Run<'_> {
         }
         waves
     }
+}
+
+impl Options {
+    /// Whether `--tags` and `--skip-tags` want what has these tags.
+    pub(super) fn is_wanted(&self, tags: &[String]) -> bool {
+        let has = |word: &str| tags.iter().any(|tag| tag == word);
+        let named = |wanted: &[String]| {
+            let is = |word: &str| wanted.iter().any(|tag| tag == word);
+            tags.iter().any(|tag| is(tag))
+                || (is("tagged") && !tags.is_empty() && !has("never"))
+                || (is("untagged") && tags.is_empty())
+                || (is("all") && !has("never"))
+        };
+        let wanted = if self.tags.is_empty() {
+            has("always") || !has("never")
+        } else {
+            has("always") || named(&self.tags)
+        };
+        let skipped = self.skip_tags.iter().any(|tag| match tag.as_str() {
+            "all" => !has("always"),
+            "tagged" => !tags.is_empty(),
+            "untagged" => tags.is_empty(),
+            tag => has(tag),
+        });
+        wanted && !skipped
+    }
+}
+
+/// Whether `name`, which may have wildcards, is that of `step`, with its role's or without.
+pub(super) fn is_named(step: &TaskStep, name: &str) -> bool {
+    let own = &step.task.name;
+    let fits =
+        |pattern: glob::Pattern| pattern.matches(own) || pattern.matches(&step.full_name(own));
+    step.is_called(name) || glob::Pattern::new(name).is_ok_and(fits)
 }

@@ -293,7 +293,10 @@ fn combined(ended: &[Ended], is_loop: bool, total: Status) -> Map<String, Json> 
         map.extend(item.turn.said.clone());
         map
     };
-    if let ([only], false) = (ended, is_loop) {
+    // A loop whose list could not be made has no items.
+    if let [only] = ended
+        && (!is_loop || only.item.label.is_none())
+    {
         return one(only);
     }
     let results: Vec<Json> = ended.iter().map(|ended| Json::Object(one(ended))).collect();

@@ -71,6 +71,14 @@ pub struct PlayDefaults {
     pub become_user: Option<String>,
     /// Handlers run on hosts that failed, too.
     pub force_handlers: bool,
+    /// How hosts are reached whose variables do not say.
+    pub connection: Option<String>,
+    /// Tasks before the first of this name are passed over.
+    pub start_at: Option<String>,
+    /// The `ansible.cfg` that was read.
+    pub config_file: Option<String>,
+    /// What `ansible_managed` is made of.
+    pub managed: Option<String>,
 }
 
 impl PlayDefaults {
@@ -82,9 +90,12 @@ impl PlayDefaults {
             if self.becomes {
                 inherited.become_.get_or_insert(Setting::Is(true));
             }
-            if inherited.become_user.is_none() {
-                let text = |user: &String| Text { text: user.clone(), mark: play.mark.clone() };
-                inherited.become_user = self.become_user.as_ref().map(text);
+            let text = |text: &String| Text { text: text.clone(), mark: play.mark.clone() };
+            for (own, default) in [
+                (&mut inherited.become_user, &self.become_user),
+                (&mut inherited.connection, &self.connection),
+            ] {
+                *own = own.take().or_else(|| default.as_ref().map(text));
             }
         }
     }

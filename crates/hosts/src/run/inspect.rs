@@ -74,6 +74,19 @@ pub(super) fn limited(
     }
 }
 
+/// The task of `--start-at-task` is one that the run comes to.
+pub(super) fn has_start(playbook: &Playbook, options: &super::Options) -> Result<(), Failure> {
+    let Some(start) = &options.plays.start_at else { return Ok(()) };
+    let is_it = |step: &TaskStep| {
+        options.is_wanted(&step.inherited.tags) && super::choose::is_named(step, start)
+    };
+    if playbook.plays.iter().any(|play| Program::of(play).tasks().any(|step| is_it(step))) {
+        return Ok(());
+    }
+    Err(bad(format!("--start-at-task: no task is called {start:?}"))
+        .hint("--list-tasks shows the tasks that a run can start at"))
+}
+
 fn bad(why: String) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }

@@ -126,9 +126,10 @@ impl Outcome {
         self.status == Status::Changed || self.result.get("changed") == Some(&Json::Bool(true))
     }
 
-    fn skipped(condition: &Text) -> Self {
+    pub(super) fn skipped(condition: &Text) -> Self {
         let mut outcome = Self::new(Status::Skipped, format!("`{}` is false", condition.text));
         outcome.result = Map::from_iter([
+            ("skipped".to_owned(), json!(true)),
             ("skip_reason".to_owned(), json!("Conditional result was False")),
             ("false_condition".to_owned(), expression(&condition.text)),
         ]);

@@ -8,6 +8,7 @@
 //!
 //! [`execute`] is the engine; it reaches hosts only through a [`Connector`].
 
+mod about;
 pub mod address;
 mod begin;
 mod built_in;
@@ -37,6 +38,7 @@ mod k3s;
 mod kept;
 mod learned;
 mod library;
+mod listing;
 mod local;
 mod lock;
 mod login;
@@ -92,6 +94,7 @@ pub use inspect::inspect;
 pub use journal::{Beginning, Ending, Journal};
 pub use k3s::{Named, k3s_named, k3s_newest, k3s_versions};
 pub use library::{Found, Library, Shared};
+pub use listing::{ListedPlay, ListedTask, list};
 pub use lock::VerbLock;
 pub use preflight::{Purpose, examine};
 pub use preview::{Preview, Wish, preview};
@@ -158,6 +161,8 @@ struct Run<'a> {
     /// How many servers there are.
     servers: usize,
     plays_left: Vec<String>,
+    /// The task of `--start-at-task`, until it is reached.
+    start_at: Option<String>,
     changed: bool,
     /// Some task puts K3s on a host.
     installs: bool,
@@ -183,6 +188,8 @@ fn options_as_vars(options: &Options) -> BTreeMap<String, Var> {
     set("ansible_skip_tags", json!(options.skip_tags));
     set("ansible_forks", options.forks.max(1).into());
     set("ansible_version", version);
+    set("ansible_playbook_python", "python3".into());
+    set("ansible_config_file", json!(options.plays.config_file));
     if let Some(limit) = &options.limit {
         set("ansible_limit", limit.as_str().into());
     }
@@ -206,6 +213,7 @@ pub async fn execute(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummar
     let begun = Instant::now();
     let (found, mut playbook) = inspect::read(&job.library, job.fleet.distribution, job.playbook)?;
     job.options.plays.complete(&mut playbook);
+    inspect::has_start(&playbook, &job.options)?;
     let name = job.playbook.to_owned();
     let mut run = Run::new(job, sink)?;
     run.context.emit(&Event::Run {
@@ -268,6 +276,7 @@ impl<'a> Run<'a> {
         own_vars.insert("run".to_owned(), Var::Plain(about_run));
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server)).count();
         Ok(Self {
+            start_at: job.options.plays.start_at.clone(),
             context: Rc::new(Context {
                 options: job.options,
                 engine,

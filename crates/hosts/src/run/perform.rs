@@ -14,7 +14,7 @@ use super::pending;
 use super::reconnect::{Made, done_before, left_of, not_again};
 use super::wait::{node_service, pause, service_log, wait_for};
 use crate::modules::{self, Input, ModulePlan, PlanError, Until, World, in_background};
-use crate::plan::{PlannedTask, affects};
+use crate::plan::{PlannedTask, affects, conditions};
 use crate::playbook::Text;
 use crate::playbook::program::TaskStep;
 use crate::protocol::{Change, Done, HostError, HostErrorKind};
@@ -128,8 +128,12 @@ pub(super) async fn carry_out(
 ) {
     let break_when = step.task.loop_.as_ref().map_or(&[][..], |it| &it.break_when);
     let waits = |item: &Item| item.said.retries > 0 || item.said.pause > 0;
-    let alone =
-        !step.task.until.is_empty() || !break_when.is_empty() || job.items.iter().any(waits);
+    let asks_for = |name: &String| step.inherited.when.iter().any(|it| it.text.contains(name));
+    let looks_back = step.task.register.as_ref().is_some_and(asks_for);
+    let alone = looks_back
+        || !step.task.until.is_empty()
+        || !break_when.is_empty()
+        || job.items.iter().any(waits);
     let mut next = 0;
     while next < job.items.len() && job.lost.is_none() {
         let together = if alone { 1 } else { together(&job.items, next) };
@@ -154,6 +158,18 @@ pub(super) async fn carry_out(
         {
             job.items.truncate(next);
         }
+        if looks_back && let Some([before, item]) = job.items.get_mut(next - 1..=next) {
+            ask_again(context, step, before, item);
+        }
+    }
+}
+
+/// Skips `item` if its `when` is false now that `register` holds the result of the item `before` it.
+fn ask_again(context: &Context<'_>, step: &TaskStep, before: &Item, item: &mut Item) {
+    let Stage::Ended(outcome) = &before.stage else { return };
+    let vars = known(step, &item.vars, outcome);
+    if let Ok(Some(condition)) = conditions(&context.engine, &step.inherited.when, &vars) {
+        item.stage = Stage::Ended(Box::new(Outcome::skipped(condition)));
     }
 }
 
@@ -358,6 +374,9 @@ fn settle(
         outcome.hint.clone_from(&error.hint);
         outcome.result.insert("changed".to_owned(), false.into());
         outcome.result.insert("msg".to_owned(), error.message.as_str().into());
+        if matches!(step.task.module.name, "command" | "shell") {
+            outcome.result.extend(not_started(error));
+        }
     } else if let Ok(answers) = answers {
         let done: Vec<Done> = answers.iter().flatten().cloned().collect();
         if item.said.background.is_none() || planned.plan.result.get("ansible_job_id").is_none() {
@@ -380,6 +399,20 @@ fn settle(
         None => found_facts(&outcome),
     };
     judge(context, step, &item.vars, outcome)
+}
+
+/// What Ansible says of a program that does not start: playbooks ask `rc` whether it is installed.
+fn not_started(error: &HostError) -> [(String, Json); 5] {
+    let errno = if error.kind == HostErrorKind::Permission { 13 } else { 2 };
+    let (text, lines) = (json!(""), json!([]));
+    [
+        ("rc", &json!(errno)),
+        ("stdout", &text),
+        ("stderr", &text),
+        ("stdout_lines", &lines),
+        ("stderr_lines", &lines),
+    ]
+    .map(|(key, value)| (key.to_owned(), value.clone()))
 }
 
 /// What a plan alone says.

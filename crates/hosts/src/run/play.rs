@@ -103,7 +103,8 @@ impl Run<'_> {
             self.tell_facts(&playing, &wave);
             let mut program = Program::of(play);
             // What servers do is checked for all of them at once, so they go step by step.
-            if play.free && self.servers == 0 && !self.context.options.check {
+            let is_free = play.free && self.start_at.is_none();
+            if is_free && self.servers == 0 && !self.context.options.check {
                 self.free(&mut playing, &program, &wave).await?;
             } else {
                 self.steps(&mut playing, &mut program, &wave, false).await?;
@@ -183,7 +184,8 @@ impl Run<'_> {
     ) -> Result<(), Failure> {
         match step {
             Step::Flush => self.flush(playing, wave).await?,
-            Step::Task(step) if !handler && !self.is_tagged(step) => {}
+            Step::Task(step)
+                if !handler && (!self.is_tagged(step) || self.is_before_start(step)) => {}
             Step::Task(step) => match &step.task.later {
                 Some(later) => {
                     self.include(playing, program, next, step, later, wave);

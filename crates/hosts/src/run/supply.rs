@@ -14,7 +14,7 @@ use super::local::LocalContent;
 use super::tree;
 use crate::modules::{self, Input, LocalTree, TreeFile, script_of};
 use crate::playbook::program::TaskStep;
-use crate::template::{Syntax, TemplateError, Vars, with_ends, without_end};
+use crate::template::{Syntax, TemplateError, TemplateFile, Vars};
 
 /// Arguments of `template` that say how the template is written.
 const SYNTAX: [&str; 9] = [
@@ -100,8 +100,18 @@ fn template(
     let syntax =
         syntax(input).map_err(|error| Box::new(Outcome::of_template(&error, &step.task.mark)))?;
     // The product's own templates are written for what they come to.
-    let source = if input.ones_own { without_end(&found.file.text) } else { &found.file.text };
-    let rendered = context.engine.render_as(source, vars, syntax).map_err(|error| {
+    let rendered = if input.ones_own {
+        let path = std::path::absolute(&found.file.name).unwrap_or_default();
+        let file =
+            TemplateFile { name: src, path: &path.to_string_lossy(), text: &found.file.text };
+        let managed = context.options.plays.managed.as_deref();
+        let managed = managed.filter(|_| vars.get("ansible_managed").is_none());
+        let about = super::about::template(&path, input.args.get("dest"), managed);
+        context.engine.render_file(file, &vars.clone().with(about), syntax)
+    } else {
+        context.engine.render_as(&found.file.text, vars, syntax)
+    };
+    let rendered = rendered.map_err(|error| {
         let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
         let message = format!("{}{line}: {error}", found.file.name);
         Box::new(Outcome::of_template(&TemplateError { message, ..error }, &step.task.mark))
@@ -110,9 +120,7 @@ fn template(
         input.secrets.insert("content".to_owned());
     }
     input.local_mode = tree::mode_of(Path::new(&found.file.name));
-    let text =
-        if input.ones_own { with_ends(&found.file.text, rendered.text) } else { rendered.text };
-    input.content = Some(Bytes::from(text));
+    input.content = Some(Bytes::from(rendered.text));
     Ok(())
 }
 

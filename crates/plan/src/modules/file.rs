@@ -122,9 +122,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         (State::File, Some(found)) if found.kind == PathKind::Directory => {
             return Err(PlanError::failed(format!("{path} is there already and is a directory")));
         }
-        (_, Some(found)) if !matches!(state, State::Link) || plan.changes.is_empty() => {
-            attributes.correct(&mut plan, &path, found);
-        }
+        (State::Link, _) => own_link(world, &mut plan, &args, &attributes, &path, found)?,
+        (_, Some(found)) => attributes.correct(&mut plan, &path, found),
         _ => {}
     }
     if args.recurse && found.is_some() {
@@ -239,11 +238,7 @@ fn link(
         ),
     };
     if !args.force {
-        let end = if target.starts_with('/') {
-            target.clone()
-        } else {
-            format!("{}/{target}", parent(path).trim_end_matches('/'))
-        };
+        let end = end_of(path, target);
         if !target.contains("..") && world.path(&end, false)?.is_none() {
             let why = format!("{end} is not there; `force: true` makes the link all the same");
             return Err(PlanError::failed(why));
@@ -251,6 +246,46 @@ fn link(
     }
     plan.change(Change::Link { path: path.to_owned(), target: target.clone() }, reason);
     Ok(())
+}
+
+/// Gives mode and owner to what the link at `path` will lead to, or without `follow` to the link.
+fn own_link(
+    world: &World,
+    plan: &mut ModulePlan,
+    args: &Args,
+    attributes: &Attributes,
+    path: &str,
+    found: Option<&PathFacts>,
+) -> Result<(), PlanError> {
+    let (owner, group) = (attributes.owner(), attributes.group());
+    if attributes.mode.is_none() && owner.is_none() && group.is_none() {
+        return Ok(());
+    }
+    if args.follow.unwrap_or(true) {
+        let end = args.src.as_ref().map_or_else(|| path.to_owned(), |target| end_of(path, target));
+        if let (end, Some(facts)) = world.followed(&end, false)? {
+            attributes.correct(plan, &end, facts);
+        }
+    } else if let Some(found) = found.filter(|_| plan.changes.is_empty()) {
+        attributes.correct(plan, path, found);
+    } else {
+        plan.changes.push(Change::SetAttributes {
+            path: path.to_owned(),
+            mode: None,
+            owner,
+            group,
+        });
+    }
+    Ok(())
+}
+
+/// Where a link at `path` to `target` leads.
+fn end_of(path: &str, target: &str) -> String {
+    if target.starts_with('/') {
+        target.to_owned()
+    } else {
+        format!("{}/{target}", parent(path).trim_end_matches('/'))
+    }
 }
 
 fn hard(

@@ -63,6 +63,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     let mut lines = lines(text.content.as_deref().unwrap_or_default());
     let target = Target::of(&args).map_err(PlanError::Failed)?;
+    let before = lines.len();
     let message = match args.state {
         State::Present => present(&mut lines, &args, &target),
         State::Absent => absent(&mut lines, &args, &target),
@@ -74,6 +75,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     plan.say("msg", message.unwrap_or_default());
     plan.say("backup", "");
+    if args.state == State::Absent {
+        plan.say("found", before - lines.len());
+    }
     Ok(plan)
 }
 

@@ -159,6 +159,14 @@ fn expressions(
 
 /// The value of an expression; like Ansible, an undefined variable is shown as such.
 fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
+    if text.contains("{{") {
+        // It may be a host's word: it names a variable or is shown, and is never run.
+        let is_name =
+            |name: &str| name.chars().all(|c| c.is_alphanumeric() || "_.[]'\"".contains(c));
+        let made = engine.evaluate(&text.into(), vars)?;
+        let name = made.value.as_str().filter(|name| is_name(name) && !made.secret);
+        return Ok(name.and_then(|name| value_of(engine, name, vars).ok()).unwrap_or(made));
+    }
     let evaluated = engine.evaluate(&Json::String(format!("{{{{ {text} }}}}")), vars);
     match evaluated {
         Err(error) if error.kind == ErrorKind::Undefined => {

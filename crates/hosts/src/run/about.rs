@@ -1,0 +1,50 @@
+//! What a template is told about itself.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::SystemTime;
+
+use chrono::{DateTime, Local};
+use serde_json::{Value as Json, json};
+
+use crate::playbook::Layer;
+use crate::template::Var;
+
+/// Ansible's `template_…` of the file at `path`, which goes to `dest`; and `ansible_managed`, where
+/// `ansible.cfg` has words for it.
+pub(super) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) -> Layer {
+    let date = |time: SystemTime| DateTime::<Local>::from(time).format("%F %T%.6f").to_string();
+    let file = path.metadata().ok();
+    let changed =
+        file.as_ref().and_then(|file| file.modified().ok()).unwrap_or(SystemTime::UNIX_EPOCH);
+    let about = [
+        ("destpath", json!(dest)),
+        ("host", json!(rustix::system::uname().nodename().to_string_lossy())),
+        ("uid", json!(file.as_ref().map(|file| user(file.uid())))),
+        ("mtime", json!(date(changed))),
+        ("run_date", json!(date(SystemTime::now()))),
+    ];
+    let about = about.map(|(name, value)| (format!("template_{name}"), Var::Plain(value)));
+    let managed = managed.map(|words| Var::Template(filled(words, changed).into()));
+    about.into_iter().chain(managed.map(|var| ("ansible_managed".to_owned(), var))).collect()
+}
+
+/// `words` with the file's date in the places that `strftime` knows, and variables in those of `{file}` and its kin.
+fn filled(words: &str, changed: SystemTime) -> String {
+    let mut text = String::new();
+    if DateTime::<Local>::from(changed).format(words).write_to(&mut text).is_err() {
+        words.clone_into(&mut text);
+    }
+    text.replace("{{", "{")
+        .replace("}}", "}")
+        .replace("{file}", "{{ template_path }}")
+        .replace("{host}", "{{ template_host }}")
+        .replace("{uid}", "{{ template_uid }}")
+}
+
+/// The name of a user of this machine, or else the number.
+fn user(id: u32) -> String {
+    let (id, all) = (id.to_string(), std::fs::read_to_string("/etc/passwd").unwrap_or_default());
+    let line = all.lines().find(|line| line.split(':').nth(2) == Some(&id));
+    line.and_then(|line| line.split(':').next()).map_or(id, str::to_owned)
+}

@@ -1,0 +1,70 @@
+//! The hosts, tasks and tags of a playbook, as far as they are known without a host.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use super::begin::select;
+use super::inspect::{inspect, limited, read};
+use super::{Fleet, Library, Options};
+use crate::error::Failure;
+use crate::playbook::program::Program;
+use crate::playbook::{Play, layer};
+use crate::template::{Engine, Vars};
+
+/// A play as a run would take it.
+#[derive(Debug, Serialize)]
+pub struct ListedPlay {
+    /// Its name.
+    pub name: String,
+    /// Its pattern of hosts.
+    pub pattern: String,
+    /// The hosts of the pattern that `--limit` leaves.
+    pub hosts: Vec<String>,
+    /// Its own tags.
+    pub tags: BTreeSet<String>,
+    /// The tasks that `--tags` and `--skip-tags` leave, without those that are included later.
+    pub tasks: Vec<ListedTask>,
+}
+
+/// A task of a [`ListedPlay`].
+#[derive(Debug, Serialize)]
+pub struct ListedTask {
+    /// Its name, behind that of its role.
+    pub name: String,
+    /// Its tags, with those that it inherits.
+    pub tags: BTreeSet<String>,
+}
+
+/// The plays of `playbook`.
+///
+/// # Errors
+/// All that would keep a run from beginning.
+pub fn list(
+    library: &Library,
+    playbook: &str,
+    fleet: &Fleet,
+    options: &Options,
+) -> Result<Vec<ListedPlay>, Failure> {
+    let limit = options.limit.as_deref();
+    inspect(library, playbook, fleet, limit)?;
+    let left: BTreeSet<String> = limited(fleet, limit, true)?.into_iter().collect();
+    let engine = Engine::new();
+    let listed = |play: &Play| {
+        let vars = Vars::default().with(layer(&play.vars)).with(fleet.extra.clone());
+        // A pattern that needs what hosts say selects none yet.
+        let pattern = engine.render(&play.hosts.text, &vars);
+        let pattern = pattern.map_or_else(|_| play.hosts.text.clone(), |rendered| rendered.text);
+        let mut hosts = select(fleet, &pattern, true, |_| {}).unwrap_or_default();
+        hosts.retain(|host| limit.is_none() || left.contains(host));
+        let program = Program::of(play);
+        let tasks = program.tasks().filter(|step| options.is_wanted(&step.inherited.tags));
+        let tasks = tasks.map(|step| ListedTask {
+            name: step.full_name(&step.task.name),
+            tags: step.inherited.tags.iter().cloned().collect(),
+        });
+        let tags = play.inherited.tags.iter().cloned().collect();
+        ListedPlay { name: play.name.clone(), pattern, hosts, tags, tasks: tasks.collect() }
+    };
+    Ok(read(library, fleet.distribution, playbook)?.1.plays.iter().map(listed).collect())
+}

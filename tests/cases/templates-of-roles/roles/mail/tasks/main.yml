@@ -1,0 +1,1 @@
+- template: {src: main.j2, dest: "{{ out }}/mail"}

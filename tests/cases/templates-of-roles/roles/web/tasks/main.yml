@@ -1,0 +1,2 @@
+- template: {src: sites/site.j2, dest: "{{ out }}/site"}
+- copy: {content: "{{ lookup('template', 'short.j2') }}", dest: "{{ out }}/short"}
