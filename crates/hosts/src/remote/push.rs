@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::shell::Shell;
+use super::shell::{Distance, Shell};
 use crate::remote::RemoteError;
 use crate::remote::binaries::Kind;
 use crate::remote::elf::Has;
@@ -22,6 +22,9 @@ use crate::remote::pipe::gone;
 
 /// Bytes per write: a few SSH packets.
 const CHUNK_BYTES: usize = 128 * 1024;
+
+/// A LAN carries so much sooner than a host unpacks it. More is packed, as all hosts share this machine's link.
+const LAN_RAW_BYTES_MAX: usize = 20 * 1024 * 1024;
 
 /// How long a chunk may be stuck. A link that is dead is noticed by keep-alives before.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -78,7 +81,7 @@ printf \"k3sup-rs %s push %s %s %s %s\\n\" \"$n\" \"$(uname -m)\" $z \"${l:--}\"
 );
 
 /// `$1`: hash. `$2`: its beginning. `$3`: nonce. `$4`: `gzip` or `raw`. Prints `k3sup-rs NONCE
-/// pushed`, or `… failed WHY`. A directory where nothing can be executed is passed over.
+/// ready` when it reads, then `… pushed`, or `… failed WHY`. A directory where nothing can be executed is passed over.
 const TAKE: &str = concat!(
     functions!(),
     "\
@@ -95,7 +98,7 @@ printf \"#\\041/bin/sh\\nexit 0\\n\" 2>/dev/null > \"$t\" && chmod 700 \"$t\" &&
 if [ -z \"$o\" ]; then say \"failed place\"; exit 1; fi; \
 find \"$o\" -maxdepth 1 -name \".k3sup-rs-*.part\" -mmin +60 -exec rm -f {} + 2>/dev/null; \
 find \"$o\" -maxdepth 1 -name \"k3sup-rs-*\" -mtime +30 -exec rm -f {} + 2>/dev/null; \
-if [ $z = gzip ]; then gzip -dc > \"$t\"; else cat > \"$t\"; fi || { say \"failed write\"; exit 1; }; \
+say ready; if [ $z = gzip ]; then gzip -dc > \"$t\"; else cat > \"$t\"; fi || { say \"failed write\"; exit 1; }; \
 h=$(sum < \"$t\"); \
 if [ \"${h%% *}\" != \"$s\" ]; then say \"failed hash\"; exit 1; fi; \
 f=$o/k3sup-rs-$k; \
@@ -195,26 +198,35 @@ pub(super) async fn push(
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<(), RemoteError> {
     let loaded = executor.load().await?;
-    let packed = asked.gzip && !shell.is_near() && !asked.is_here();
+    let is_cheap = match shell.distance() {
+        Distance::Here => true,
+        Distance::Lan => loaded.bytes.len() <= LAN_RAW_BYTES_MAX,
+        Distance::Far => false,
+    };
+    let packed = asked.gzip && !is_cheap && !asked.is_here();
     let bytes = if packed { executor.compressed().await? } else { loaded.bytes.clone() };
     let nonce = format!("{:032x}", rand::random::<u128>());
     let packing = if packed { "gzip" } else { "raw" };
     let words = [&loaded.sha256, beginning(&loaded.sha256), &nonce, packing];
     let mut pipe = shell.run(&script(TAKE, &words), false).await?;
     let ended = gone(pipe.said.clone());
+    let mark = format!("k3sup-rs {nonce} ");
+    let mut said = Vec::new();
+    let sending = async {
+        timeout(FINISH_TIMEOUT, until_ready(&mut pipe.output, &mark, &mut said)).await??;
+        send(&mut pipe.input, &bytes, progress).await
+    };
     let sent = tokio::select! {
         biased;
-        sent = send(&mut pipe.input, &bytes, progress) => sent,
+        sent = sending => sent,
         () = ended => Err(std::io::ErrorKind::ConnectionReset.into()),
     };
     // A process of this machine sees the end only when its pipe is closed.
     pipe.input = Box::new(tokio::io::sink());
-    let mut said = Vec::new();
     // Also when sending failed: the host has said why.
     let limit = if sent.is_ok() { FINISH_TIMEOUT } else { Duration::from_secs(5) };
     let heard = timeout(limit, (&mut pipe.output).take(64 * 1024).read_to_end(&mut said)).await;
     let said = String::from_utf8_lossy(&said).into_owned();
-    let mark = format!("k3sup-rs {nonce} ");
     let answer = said.lines().find_map(|line| line.find(&mark).and_then(|at| line.get(at..)));
     let answer = answer.and_then(|line| line.strip_prefix(&mark));
     if answer == Some("pushed") {
@@ -229,6 +241,22 @@ pub(super) async fn push(
         (None, Ok(()), Err(_)) => lost("the host does not say that it has it", &errors),
         (None, Ok(()), Ok(_)) => lost("the connection ended", &errors),
     })
+}
+
+/// Waits until the script reads; what it says instead stays in `said`. OpenSSH copies its whole buffer for each
+/// packet that has to wait in it.
+async fn until_ready(
+    output: &mut (impl tokio::io::AsyncRead + Unpin),
+    mark: &str,
+    said: &mut Vec<u8>,
+) -> std::io::Result<()> {
+    let ready = format!("{mark}ready\n");
+    let mut output = output.take(64 * 1024);
+    while !said.ends_with(ready.as_bytes()) {
+        said.push(output.read_u8().await?);
+    }
+    said.clear();
+    Ok(())
 }
 
 async fn send(

@@ -29,10 +29,22 @@ impl Shell {
         }
     }
 
-    /// Whether the host is known to be this machine, where bytes cost less than packing them.
-    pub(super) fn is_near(&self) -> bool {
-        matches!(self, Self::Ssh(connection) if connection.near)
+    /// How far the host is, as far as that is known.
+    pub(super) fn distance(&self) -> Distance {
+        match self {
+            Self::Ssh(connection) => connection.distance,
+            Self::Program(_) => Distance::Far,
+        }
     }
+}
+
+/// How far a host is: the nearer, the cheaper are bytes beside processor time.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Distance {
+    /// It is this machine.
+    Here,
+    Lan,
+    Far,
 }
 
 /// Starts and greets the executor on the host called `name`.

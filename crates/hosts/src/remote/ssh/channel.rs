@@ -13,6 +13,7 @@ use tokio_util::io::StreamReader;
 use super::client::Client;
 use crate::remote::RemoteError;
 use crate::remote::pipe::{Pipe, Said};
+use crate::remote::shell::Distance;
 
 /// Messages of a channel that wait for their reader.
 const QUEUE_LENGTH: usize = 64;
@@ -44,8 +45,8 @@ pub(in crate::remote) struct Connection {
     pub(super) handle: Arc<Handle<Client>>,
     /// Where it leads to.
     pub(super) peer: String,
-    /// The host is this machine: then bytes are cheaper than processor time.
-    pub(in crate::remote) near: bool,
+    /// How far the host is.
+    pub(in crate::remote) distance: Distance,
     /// The jump host that it leads through, kept open.
     pub(super) _via: Option<Box<Connection>>,
 }

@@ -130,7 +130,7 @@ pub(super) async fn login(
     progress: ProgressFn<'_>,
 ) -> Result<Connection, RemoteError> {
     let limit = dial::limit(target, options);
-    let Way { stream, peer, near, via } = dial::dial(target, options, progress).await?;
+    let Way { stream, peer, distance, via } = dial::dial(target, options, progress).await?;
     let (accepted, mut told) = tokio::sync::oneshot::channel();
     let key = KeyOf::new(target, options);
     let config = config(&key).await?;
@@ -167,7 +167,7 @@ pub(super) async fn login(
         ),
         hint: None,
     })??;
-    Ok(Connection { handle: Arc::new(handle), peer, near, _via: via.map(Box::new) })
+    Ok(Connection { handle: Arc::new(handle), peer, distance, _via: via.map(Box::new) })
 }
 
 async fn config(key: &KeyOf) -> Result<Config, RemoteError> {

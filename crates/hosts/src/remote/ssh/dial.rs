@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::channel::Connection;
 use crate::remote::RemoteError;
+use crate::remote::shell::Distance;
 use crate::remote::target::{ConnectOptions, Family, ProgressFn, SshTarget};
 
 /// A stream of bytes in both directions.
@@ -16,13 +17,16 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
+/// A host that accepts a connection within this time is in the same LAN.
+const LAN_TIME: Duration = Duration::from_millis(3);
+
 /// An open way.
 pub(super) struct Way {
     pub(super) stream: Box<dyn Stream>,
     /// Where it leads to.
     pub(super) peer: String,
-    /// The host is this machine: then bytes are cheaper than processor time.
-    pub(super) near: bool,
+    /// How far the host is.
+    pub(super) distance: Distance,
     /// The jump host that it leads through.
     pub(super) via: Option<Connection>,
 }
@@ -40,9 +44,14 @@ pub(super) async fn dial(
 ) -> Result<Way, RemoteError> {
     let limit = limit(target, options);
     let Some(hop) = &target.via else {
+        let begun = std::time::Instant::now();
         let (stream, peer) = tcp(target, limit).await?;
-        let near = peer.ip().is_loopback();
-        return Ok(Way { stream: Box::new(stream), peer: peer.to_string(), near, via: None });
+        let distance = match begun.elapsed() {
+            _ if peer.ip().is_loopback() => Distance::Here,
+            took if took < LAN_TIME => Distance::Lan,
+            _ => Distance::Far,
+        };
+        return Ok(Way { stream: Box::new(stream), peer: peer.to_string(), distance, via: None });
     };
     let via = options.hops.connection(hop, options, progress).await?;
     let through = |reason: &str| {
@@ -60,7 +69,7 @@ pub(super) async fn dial(
     Ok(Way {
         stream: Box::new(channel.into_stream()),
         peer: format!("{}:{}", target.address, target.port),
-        near: false,
+        distance: Distance::Far,
         via: Some(via),
     })
 }
