@@ -140,6 +140,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         Some(State::Reloaded) => act(ServiceAction::Reload, "a reload is asked for".to_owned()),
         Some(State::Started | State::Stopped) | None => {}
     }
+    // Enabling ends with a reload of its own.
+    if let [Change::ReloadUnits, Change::Service { action: ServiceAction::Enable, .. }, ..] =
+        plan.changes.as_slice()
+    {
+        plan.changes.remove(0);
+    }
     Ok(plan)
 }
 

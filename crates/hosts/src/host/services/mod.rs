@@ -2,6 +2,7 @@
 
 mod lab;
 mod openrc;
+mod sources;
 mod systemd;
 
 use std::path::{Path, PathBuf};
@@ -82,7 +83,7 @@ impl Manager {
     /// Reads units again.
     pub(crate) async fn reload(&self) -> HostResult<()> {
         match self {
-            Self::Systemd => systemd::reload().await,
+            Self::Systemd => systemd::reload_if_changed().await,
             // They read a service's definition at each start.
             Self::OpenRc | Self::Lab(_) | Self::None => Ok(()),
         }

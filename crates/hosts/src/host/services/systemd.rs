@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::sources::{SOURCES, fingerprint};
 use super::{ask, judge, run};
 use crate::host::files::unix_ms;
 use crate::protocol::error::HostResult;
@@ -10,6 +11,9 @@ use crate::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 /// What is asked of a unit (systemctl(1), `show`).
 const PROPERTIES: &str =
     "LoadState,ActiveState,UnitFileState,MainPID,ActiveEnterTimestampMonotonic";
+
+/// Has the fingerprint of what systemd read at our last reload; a boot empties its directory.
+const LAST_READ: &str = "/run/k3sup-rs-units";
 
 /// Endings of units that are no services (systemd.unit(5)).
 const KINDS: &[&str] = &[
@@ -73,13 +77,19 @@ fn parse(text: &str, boot_unix_ms: u64) -> ServiceFacts {
 
 pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> HostResult<()> {
     let unit = unit_of(name);
+    let see = format!("`journalctl -u {name}` on the host has its log");
+    if matches!(action, ServiceAction::Enable | ServiceAction::Disable) {
+        // They work on files alone: one reload afterwards serves them and a unit that is new.
+        let argv = ["systemctl", action.verb(), "--no-ask-password", "--no-reload", "--", &unit];
+        judge(name, action, &run(&argv, timeout_ms).await?, &see)?;
+        return reload().await;
+    }
     let state = ["systemctl", "show", "--property=NeedDaemonReload,LoadState", "--", &unit];
     if is_stale(&String::from_utf8_lossy(&ask(&state).await?.stdout)) {
         reload().await?;
     }
     let output =
         run(&["systemctl", action.verb(), "--no-ask-password", "--", &unit], timeout_ms).await?;
-    let see = format!("`journalctl -u {name}` on the host has its log");
     judge(name, action, &output, &see)
 }
 
@@ -98,9 +108,23 @@ fn is_stale(text: &str) -> bool {
     text.lines().any(is)
 }
 
-pub(super) async fn reload() -> HostResult<()> {
+async fn sources() -> Option<String> {
+    tokio::task::spawn_blocking(|| fingerprint(&SOURCES)).await.ok()?
+}
+
+pub(super) async fn reload_if_changed() -> HostResult<()> {
+    match std::fs::read_to_string(LAST_READ) {
+        Ok(last) if sources().await.as_ref() == Some(&last) => Ok(()),
+        _ => reload().await,
+    }
+}
+
+async fn reload() -> HostResult<()> {
+    let read = sources().await;
     let output = ask(&["systemctl", "daemon-reload"]).await?;
     if output.status == 0 {
+        // Without it the next run reloads, too.
+        let _ = std::fs::write(LAST_READ, read.unwrap_or_default());
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();

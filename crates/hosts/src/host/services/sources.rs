@@ -1,0 +1,76 @@
+//! Whether anything has changed that systemd makes units of. A reload runs every generator and takes longer than
+//! all else in a run that changes nothing, and playbooks ask for one at every run.
+
+use std::collections::HashSet;
+use std::fs;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// Where units and generators are (systemd.unit(5), systemd.generator(7)), and what generators read: `fstab`, init
+/// scripts, netplan's and Podman's files.
+pub(super) const SOURCES: [&str; 12] = [
+    "/etc",
+    "/lib/netplan",
+    "/lib/systemd",
+    "/run/containers/systemd",
+    "/run/netplan",
+    "/run/systemd/system",
+    "/run/systemd/system-generators",
+    "/run/systemd/system.attached",
+    "/run/systemd/system.conf.d",
+    "/usr/lib/systemd",
+    "/usr/local/lib/systemd",
+    "/usr/share/containers/systemd",
+];
+
+/// With more files than this, a reload is quicker than a look at them.
+const FILES_MAX: usize = 20_000;
+
+/// What changes with any file at or below `roots`, links followed; nothing when that cannot be told. Blocks.
+pub(super) fn fingerprint(roots: &[impl AsRef<Path>]) -> Option<String> {
+    let mut left: Vec<PathBuf> = roots.iter().map(|root| root.as_ref().to_owned()).collect();
+    let (mut seen, mut hasher) = (HashSet::new(), DefaultHasher::new());
+    while let Some(path) = left.pop() {
+        // What is gone shows in its directory's time. Links into /proc and /dev lead to another thing each time.
+        let Ok(file) = fs::metadata(&path) else { continue };
+        if (file.len() == 0 && !file.is_dir()) || !seen.insert((file.dev(), file.ino())) {
+            continue;
+        }
+        (&path, file.len(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
+        if seen.len() > FILES_MAX {
+            return None;
+        }
+        if file.is_dir() {
+            for entry in fs::read_dir(path).ok()? {
+                left.push(entry.ok()?.path());
+            }
+        }
+    }
+    Some(format!("{:x}", hasher.finish()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn only_a_change_gives_another_fingerprint() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join(name);
+        fs::create_dir_all(at("etc/web.service.d")).unwrap();
+        symlink(at("linked"), at("etc/web.service")).unwrap();
+        symlink(at("etc"), at("etc/circle")).unwrap();
+        let now = || fingerprint(&[at("etc"), at("missing")]).unwrap();
+        for (name, text) in
+            [("linked", "a"), ("linked", "ab"), ("linked", ""), ("etc/web.service.d/x", "a")]
+        {
+            let before = now();
+            assert_eq!(now(), before);
+            fs::write(at(name), text).unwrap();
+            assert_ne!(now(), before, "{name}: {text:?}");
+        }
+    }
+}
