@@ -281,6 +281,8 @@ pub enum Done {
     Output(Output),
     /// To [`Change::Http`].
     Http(HttpAnswer),
+    /// To [`Change::PutFile`] with a backup: where the old file is.
+    Kept(String),
 }
 
 /// Why a read or a change failed on the host.

@@ -306,7 +306,7 @@ async fn download(
         backup: save.backup && before.is_some(),
         validate: Vec::new(),
     };
-    files::put(put, &mut None).await
+    files::put(put, &mut None).await.map(drop)
 }
 
 /// What the server calls the file, else the end of its address.

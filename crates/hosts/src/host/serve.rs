@@ -147,7 +147,7 @@ impl Host {
 
     async fn make(&self, change: Change, grown: &mut Option<files::Grown>) -> HostResult<Done> {
         match change {
-            Change::PutFile { .. } => files::put(change, grown).await?,
+            Change::PutFile { .. } => return files::put(change, grown).await,
             Change::MakeDirectory { path, mode, owner, group } => {
                 let owner = files::Owner::find(owner.as_deref(), group.as_deref()).await?;
                 blocking(move || files::make_directory(&path, mode, owner)).await?;

@@ -111,7 +111,8 @@ impl Run<'_> {
                 for &place in &group.hosts {
                     let Some(host) = self.hosts.get_mut(place) else { continue };
                     host.flow.enter(block);
-                    host.recap.ok += u32::from(!is_module);
+                    host.recap.ok +=
+                        u32::from(!is_module && step.task.module.name != "import_tasks");
                 }
             }
             Err(why) => {

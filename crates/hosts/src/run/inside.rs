@@ -24,7 +24,7 @@ pub(super) fn stage(
     let failed = |why: String| Box::new(Outcome::failed(why));
     let outcome = match step.task.module.name {
         "set_fact" => facts(&input),
-        "include_vars" => included(context, step, &input.args).map_err(failed)?,
+        "include_vars" => included(context, step, vars, &input.args).map_err(failed)?,
         "add_host" => new_host(&input.args).map_err(failed)?,
         "group_by" => new_group(&input.args).map_err(failed)?,
         "set_stats" => {
@@ -52,6 +52,7 @@ fn facts(input: &Input) -> Outcome {
 fn included(
     context: &Context<'_>,
     step: &TaskStep,
+    known: &Vars,
     args: &Map<String, Json>,
 ) -> Result<Outcome, String> {
     let text = |key: &str| args.get(key).and_then(Json::as_str);
@@ -81,12 +82,33 @@ fn included(
     if let Some(name) = text("name") {
         vars = Map::from_iter([(name.to_owned(), Json::Object(vars))]);
     }
+    if text("hash_behaviour") == Some("merge") {
+        for (name, value) in &mut vars {
+            if let Some(Var::Template(old) | Var::Plain(old)) = known.get(name) {
+                *value = merged(old.clone(), value.take());
+            }
+        }
+    }
     let facts: Layer = layer(&vars);
     let result = Map::from_iter([
         ("ansible_facts".to_owned(), Json::Object(vars)),
         ("ansible_included_var_files".to_owned(), Json::Array(names)),
     ]);
     Ok(Outcome { result, facts, ..Outcome::default() })
+}
+
+/// `new`, with what only `old` has where both are mappings.
+fn merged(old: Json, new: Json) -> Json {
+    match (old, new) {
+        (Json::Object(mut old), Json::Object(new)) => {
+            for (key, value) in new {
+                let place = old.entry(key).or_insert(Json::Null);
+                *place = merged(place.take(), value);
+            }
+            Json::Object(old)
+        }
+        (_, new) => new,
+    }
 }
 
 /// Which files of a directory `include_vars` reads.
@@ -172,6 +194,10 @@ fn new_host(args: &Map<String, Json>) -> Result<Outcome, String> {
         _ => return Err("the host needs a name".to_owned()),
     };
     let groups = groups(take(&["groups", "groupname", "group"]).as_ref());
+    let with_port =
+        name.split_once(':').and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)));
+    vars.extend(with_port.map(|(_, port)| ("ansible_ssh_port".to_owned(), port.into())));
+    let name = with_port.map_or(name.as_str(), |(name, _)| name);
     let host = json!({ "host_name": name, "groups": groups, "host_vars": vars });
     let result = Map::from_iter([("add_host".to_owned(), host)]);
     Ok(Outcome { status: Status::Changed, result, ..Outcome::default() })

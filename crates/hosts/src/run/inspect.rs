@@ -151,6 +151,9 @@ fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Fi
             continue;
         }
         match library.template_at(src, &task.place) {
+            // One with marks of its own is checked when it is rendered.
+            Ok(found) if found.file.text.starts_with("#jinja2:") => {}
+            Ok(_) if task.args.keys().any(|key| key.ends_with("_string")) => {}
             Ok(found) => {
                 if let Err(error) = engine.check_text(&found.file.text) {
                     let mark = Mark::new(found.file.name.as_str(), error.line.unwrap_or(1), 1);

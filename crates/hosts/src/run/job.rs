@@ -219,6 +219,9 @@ impl Desk<'_, '_> {
         let mut said = Keywords::default();
         let mut work = || -> Result<Stage, Box<Outcome>> {
             let condition = plan::conditions(engine, &step.inherited.when, &vars);
+            if condition.is_err() {
+                said = self.keywords(step, &vars).unwrap_or_default();
+            }
             if let Some(condition) = condition.map_err(|error| refused(&error))? {
                 return Err(Box::new(Outcome::skipped(condition)));
             }

@@ -379,6 +379,10 @@ fn settle(
         }
     } else if let Ok(answers) = answers {
         let done: Vec<Done> = answers.iter().flatten().cloned().collect();
+        if let Some(Done::Kept(path)) = done.iter().find(|done| matches!(done, Done::Kept(_))) {
+            let key = if step.task.module.name == "lineinfile" { "backup" } else { "backup_file" };
+            outcome.result.insert(key.to_owned(), path.as_str().into());
+        }
         if item.said.background.is_none() || planned.plan.result.get("ansible_job_id").is_none() {
             let before = outcome.result.remove("changed");
             (step.task.module.conclude)(input, &mut outcome.result, &done);
@@ -488,7 +492,14 @@ pub(super) fn foretell(
     let mut outcome = outcome_of(planned, planned.counts());
     let runs = planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)));
     let undecided = step.task.changed_when.is_some() || step.task.failed_when.is_some();
-    if planned.changes() {
+    let is_command = matches!(step.task.module.name, "command" | "shell" | "raw" | "script");
+    let is_bound = ["creates", "removes"].iter().any(|key| input.args.contains_key(*key));
+    if !context.options.check && is_command && !is_bound {
+        outcome.status = Status::Skipped;
+    } else if !context.options.check && planned.changes() {
+        // This task alone is a check: the next ones run, and ask for its result.
+        outcome = judge(context, step, &item.vars, outcome);
+    } else if planned.changes() {
         outcome.message = Some(format!("would {}", planned.actions.join(", ")));
         outcome.unknown = runs;
         if runs && undecided {

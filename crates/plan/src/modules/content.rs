@@ -94,7 +94,7 @@ pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<Modul
     say(&mut plan, &wanted, found, mode);
     let same = found.is_some_and(|facts| facts.sha256.as_deref() == Some(sha256.as_str()));
     if same || (found.is_some() && !wanted.force) {
-        if let Some(facts) = found {
+        if let Some(facts) = found.filter(|_| wanted.force) {
             wanted.attributes.correct(&mut plan, &wanted.path, facts);
         }
         return Ok(plan);

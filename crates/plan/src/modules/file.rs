@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, file_keys, text};
 use super::diff::{Diff, Side};
-use super::paths::{file_name, parent};
+use super::paths::{file_name, parent, without_parents};
 use super::times::seconds;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
 use crate::protocol::{Change, FileContent, PathFacts, PathKind, Read};
@@ -67,7 +67,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 /// `path` without slashes at its end.
 fn whole(path: &str) -> &str {
     match path.trim_end_matches('/') {
-        "" => "/",
+        "" if !path.is_empty() => "/",
         path => path,
     }
 }
@@ -75,6 +75,12 @@ fn whole(path: &str) -> &str {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let attributes = Attributes::of(input)?;
+    // A variable that is empty must not stand for the root.
+    match (args.path.is_empty(), args.state) {
+        (true, Some(State::Absent)) => return Ok(ModulePlan::default()),
+        (true, _) => return Err(PlanError::failed("`path` is empty")),
+        (false, _) => {}
+    }
     let mut path = whole(&world.place(input, &args.path)?).to_owned();
     let mut found = world.path(&path, false)?;
     let state = args.state.unwrap_or(match found {
@@ -263,7 +269,7 @@ fn own_link(
     }
     if args.follow.unwrap_or(true) {
         let end = args.src.as_ref().map_or_else(|| path.to_owned(), |target| end_of(path, target));
-        if let (end, Some(facts)) = world.followed(&end, false)? {
+        if let (end, Some(facts)) = world.followed(&without_parents(end), false)? {
             attributes.correct(plan, &end, facts);
         }
     } else if let Some(found) = found.filter(|_| plan.changes.is_empty()) {

@@ -63,7 +63,7 @@ impl World {
 }
 
 /// `path` without `..`, `.` and double slashes; a slash at its end stays.
-fn without_parents(path: String) -> String {
+pub(super) fn without_parents(path: String) -> String {
     if !path.starts_with('/') || !path.split('/').any(|part| part == "..") {
         return path;
     }

@@ -24,16 +24,16 @@ const INCLUDES_MAX: usize = 100;
 
 impl Reader<'_> {
     /// The file that `import_tasks` names, as a block with the import's keywords.
-    pub(super) fn import_tasks(&mut self, task: Task) -> Option<Item> {
+    pub(super) fn import_tasks(&mut self, mut task: Task) -> Option<Item> {
         self.import_is_plain(&task);
         let path = text(&task.args, "file");
         if has_template(&path) {
-            self.notes.add(
-                task.mark
-                    .finding("the name of an imported file must not be a template")
-                    .hint("include_tasks takes one"),
-            );
-            return None;
+            // It is read when it is reached, whatever the tags: its tasks may have their own.
+            let always = Inherited { tags: vec!["always".to_owned()], ..Inherited::default() };
+            let inherited = std::mem::replace(&mut task.inherited, always);
+            self.include_tasks(&mut task);
+            let block = Block::of(task.mark.clone(), inherited, vec![Item::Task(Box::new(task))]);
+            return Some(Item::Block(Box::new(block)));
         }
         let items = self.tasks_file(&path, "import", &task.mark)?;
         Some(Item::Block(Box::new(Block::of(task.mark, task.inherited, items))))

@@ -90,6 +90,7 @@ impl Book<'_> {
             }
         }
         let name = reader.notes.text("import_playbook", &import.value).text;
+        let name = name.replace("{{ playbook_dir }}", ".").replace("{{playbook_dir}}", ".");
         self.findings.extend(reader.notes.findings);
         let file = if has_template(&name) {
             Err("the name of an imported playbook must not be a template".to_owned())

@@ -105,6 +105,7 @@ fn keyword(reader: &mut Reader<'_>, play: &mut Play, entry: &Entry) {
     let value = &entry.value;
     let notes = &mut reader.notes;
     match &*entry.key {
+        "name" if value.is_null() => {}
         "name" => play.name = notes.text("name", value).text,
         "hosts" => {
             let texts = notes.texts(entry);

@@ -114,7 +114,10 @@ impl Reader<'_> {
 
 /// The variables that a file sets.
 pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<crate::yaml::Finding>> {
-    let document = crate::yaml::parse(&file.name, &file.text)?;
+    // As in Ansible, the last value of a key counts: people cannot mend the roles of others.
+    let (document, mut findings) = crate::yaml::parse_partial(&file.name, &file.text);
+    findings.retain(|finding| !finding.message.starts_with("duplicate key"));
+    let document = document.filter(|_| findings.is_empty()).ok_or(findings)?;
     match document.root().to_json() {
         Json::Object(map) => Ok(map),
         Json::Null => Ok(Map::new()),

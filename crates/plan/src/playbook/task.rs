@@ -97,6 +97,7 @@ impl<'a> Reader<'a> {
         let mut block = Block::of(node.mark.clone(), Inherited::default(), Vec::new());
         for entry in self.notes.map(node, "a block") {
             match &*entry.key {
+                "name" if entry.value.is_null() => {}
                 "name" => {
                     self.notes.text("name", &entry.value);
                 }
@@ -176,6 +177,7 @@ impl<'a> Reader<'a> {
 
     fn task_keyword(&mut self, task: &mut Task, node: &Node, entry: &Entry) {
         match &*entry.key {
+            "name" if entry.value.is_null() => {}
             "name" => task.name = self.notes.text("name", &entry.value).text,
             "register" => task.register = Some(self.notes.name(entry)),
             key if keys::is_loop(key) => {

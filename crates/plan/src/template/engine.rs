@@ -500,7 +500,7 @@ fn environment() -> Environment<'static> {
     // Ansible prints nothing for `None`.
     env.set_formatter(|out, state, value| {
         SHOWN.with_borrow_mut(|shown| {
-            if shown.len() < 2 {
+            if shown.len() < 2 && !value.is_none() {
                 shown.push(value.clone());
             }
         });

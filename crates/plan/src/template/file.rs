@@ -37,6 +37,7 @@ pub(super) fn render(
     scope.vars.push(BTreeMap::from(own));
     let mut env = Environment::clone(&scope.env);
     if !syntax.is_usual() {
+        scope.run.usual.get_or_init(|| Arc::clone(&scope.env));
         env.set_syntax(syntax.config(scope.env.syntax())?);
     }
     load_around(&mut env, scope.clone(), dirname(file.path));

@@ -25,6 +25,8 @@ type Key = (Arc<str>, String);
 /// What one render leaves behind, shared by all scopes it opens.
 #[derive(Debug, Default)]
 pub(super) struct Run {
+    /// Where a file has marks of its own: the environment of variables, which have the usual ones.
+    pub(super) usual: std::sync::OnceLock<Arc<Environment<'static>>>,
     secret: AtomicBool,
     done: Mutex<HashMap<Key, Value>>,
     active: Mutex<Vec<Key>>,
@@ -178,7 +180,8 @@ impl Scope {
         if let Some(error) = self.enter(&key) {
             return self.in_parts(name, json, &error).or_else(|| Some(self.run.fail(error)));
         }
-        let result = evaluate_json(self, json);
+        let usual = self.run.usual.get().map(|env| Self { env: Arc::clone(env), ..self.clone() });
+        let result = evaluate_json(usual.as_ref().unwrap_or(self), json);
         self.run.active.lock().pop();
         match result {
             Ok(value) => {

@@ -17,7 +17,7 @@ use super::{
 use crate::host::commands;
 use crate::host::serve::blocking;
 use crate::protocol::error::HostResult;
-use crate::protocol::{Change, CommandSpec, FileContent, HostError};
+use crate::protocol::{Change, CommandSpec, Done, FileContent, HostError};
 
 /// There when SELinux is on.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
@@ -26,7 +26,7 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 
 /// Makes [`Change::PutFile`]; of what has grown beside its place, if that is what it shall be.
-pub(crate) async fn put(change: Change, grown: &mut Option<Grown>) -> HostResult<()> {
+pub(crate) async fn put(change: Change, grown: &mut Option<Grown>) -> HostResult<Done> {
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
         return Err(HostError::other("not the putting of a file"));
     };
@@ -40,11 +40,11 @@ pub(crate) async fn put(change: Change, grown: &mut Option<Grown>) -> HostResult
     .await?;
     check(&validate, &temporary.path, &shown).await?;
     let is_new = temporary.is_new;
-    blocking(move || place(temporary, absolute(&path)?, backup)).await?;
+    let kept = blocking(move || place(temporary, absolute(&path)?, backup)).await?;
     if is_new && Path::new(SELINUX).exists() {
         label(shown).await;
     }
-    Ok(())
+    Ok(kept.map_or(Done::Ok, |path| Done::Kept(path.display().to_string())))
 }
 
 /// Gives a new file the label that SELinux's policy has for its path: it was made with its directory's.
@@ -158,14 +158,13 @@ fn take(
     Ok((file, temporary))
 }
 
-/// Gives a complete file its name.
-fn place(mut temporary: Temporary, path: &Path, backup: bool) -> HostResult<()> {
-    if backup && lstat(path)?.is_some_and(|before| before.is_file()) {
-        keep(path)?;
-    }
+/// Gives a complete file its name, and tells where the old one is kept.
+fn place(mut temporary: Temporary, path: &Path, backup: bool) -> HostResult<Option<PathBuf>> {
+    let is_kept = backup && lstat(path)?.is_some_and(|before| before.is_file());
+    let kept = is_kept.then(|| keep(path)).transpose()?;
     fs::rename(&temporary.path, path).map_err(failed("write", path))?;
     temporary.placed = true;
-    sync_directory(parent(path)?)
+    sync_directory(parent(path)?).map(|()| kept)
 }
 
 fn fill(file: &mut File, content: &FileContent, path: &Path) -> HostResult<()> {
@@ -246,15 +245,16 @@ fn keep_label(file: &File, old: &Path) {
 
 /// Keeps the old file beside it under a name with the date: a second name for it, so that at no
 /// time there is none.
-fn keep(path: &Path) -> HostResult<()> {
+fn keep(path: &Path) -> HostResult<PathBuf> {
     let format = format_description!("[year]-[month]-[day]T[hour][minute][second]Z");
     let date = OffsetDateTime::now_utc().format(&format).unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     for attempt in 0..100 {
         let suffix = if attempt == 0 { String::new() } else { format!(".{attempt}") };
-        match fs::hard_link(path, path.with_file_name(format!("{name}.{date}{suffix}~"))) {
+        let kept = path.with_file_name(format!("{name}.{date}{suffix}~"));
+        match fs::hard_link(path, &kept) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            other => return other.map_err(failed("keep a copy of", path)),
+            other => return other.map(|()| kept).map_err(failed("keep a copy of", path)),
         }
     }
     Err(HostError::other(format!("too many copies of {} are kept", path.display())))

@@ -30,7 +30,7 @@ fn names_in(path: &Path) -> Vec<String> {
 
 /// Puts a file that did not grow before.
 async fn put(change: Change) -> HostResult<()> {
-    super::put(change, &mut None).await
+    super::put(change, &mut None).await.map(drop)
 }
 
 #[tokio::test]

@@ -1,0 +1,1 @@
+limits: {hard: 1, hard: 2}
