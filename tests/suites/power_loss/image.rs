@@ -38,14 +38,14 @@ impl Content {
 }
 
 /// Since when all of a file or directory was durable when the power was cut.
-struct Durable(HashMap<(bool, usize), u64>);
+struct Durable(HashMap<Node, u64>);
 
 impl Durable {
     fn at(cut: u64, events: &[Event]) -> Self {
         let mut since = HashMap::new();
         for event in events.iter().filter(|event| event.done <= cut) {
             if let Op::Sync(node) = event.op {
-                let begun = since.entry(key(node)).or_insert(0);
+                let begun = since.entry(node).or_insert(0);
                 *begun = event.begun.max(*begun);
             }
         }
@@ -53,14 +53,7 @@ impl Durable {
     }
 
     fn holds(&self, node: Node, event: &Event) -> bool {
-        self.0.get(&key(node)).is_some_and(|since| event.done <= *since)
-    }
-}
-
-fn key(node: Node) -> (bool, usize) {
-    match node {
-        Node::File(file) => (true, file),
-        Node::Directory(directory) => (false, directory),
+        self.0.get(&node).is_some_and(|since| event.done <= *since)
     }
 }
 

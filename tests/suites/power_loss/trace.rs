@@ -15,13 +15,13 @@ pub(super) const ARGUMENTS: &[&str] = &[
     "-s",
     "16777216",
     "-e",
-    "trace=open,openat,close,write,writev,pwrite64,pwritev,pwritev2,lseek,ftruncate,fallocate,fsync,fdatasync,\
+    "trace=open,openat,write,writev,pwrite64,pwritev,pwritev2,lseek,ftruncate,fallocate,fsync,fdatasync,\
      rename,renameat,renameat2,unlink,unlinkat,rmdir,mkdir,mkdirat",
     "-o",
 ];
 
 /// A file or a directory, known by a number as by an inode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Node {
     File(usize),
     Directory(usize),
@@ -140,10 +140,10 @@ fn text(quoted: &str) -> String {
     String::from_utf8(bytes(quoted)).unwrap()
 }
 
-/// `12<path>`; what a deleted file has after it is passed over.
+/// `12<path>`; a file that is deleted has no path.
 fn descriptor(text: &str) -> (Option<i32>, Option<PathBuf>) {
     let (number, rest) = text.split_once('<').unwrap_or((text, ""));
-    let path = rest.split('>').next().filter(|path| path.starts_with("\\x"));
+    let path = rest.split('>').next().filter(|path| path.starts_with("\\x") && !rest.ends_with("(deleted)"));
     (number.parse().ok(), path.map(|path| PathBuf::from(self::text(path))))
 }
 
@@ -159,16 +159,15 @@ struct Recording {
     events: Vec<Event>,
     directories: Vec<HashMap<String, Node>>,
     files: usize,
-    /// What is open, with the place where the next write goes.
-    open: HashMap<i32, (Node, u64)>,
+    /// Where the next write of a descriptor to a file goes.
+    places: HashMap<(i32, Node), u64>,
 }
 
 /// All that was asked of what is below `root`, in order. `traces` are strace's files.
 pub(super) fn read(traces: &[String], root: &Path) -> Vec<Event> {
     let mut calls: Vec<Call<'_>> =
         traces.iter().flat_map(|trace| trace.lines()).filter_map(Call::parse).collect();
-    // A descriptor's number is given at the end of a call, and free from the beginning of its close.
-    calls.sort_by_key(|call| if call.name.starts_with("open") { call.done } else { call.begun });
+    calls.sort_by_key(|call| call.begun);
     let mut recording = Recording { directories: vec![HashMap::new()], ..Recording::default() };
     for call in &calls {
         recording.call(call, root);
@@ -178,24 +177,22 @@ pub(super) fn read(traces: &[String], root: &Path) -> Vec<Event> {
 
 impl Recording {
     fn call(&mut self, call: &Call<'_>, root: &Path) {
-        let file = || descriptor(call.arguments[0]).0.unwrap();
         match call.name {
             "open" | "openat" => self.opened(call, root),
-            "close" => drop(self.open.remove(&file())),
-            "write" | "writev" | "pwrite64" | "pwritev" | "pwritev2" => self.written(call, file()),
+            "write" | "writev" | "pwrite64" | "pwritev" | "pwritev2" => self.written(call, root),
             "lseek" => {
-                if let Some((_, place)) = self.open.get_mut(&file()) {
-                    *place = call.result.parse().unwrap();
+                if let Some(open) = self.subject(call, root) {
+                    self.places.insert(open, call.result.parse().unwrap());
                 }
             }
             "ftruncate" | "fallocate" => {
-                if let Some((Node::File(file), _)) = self.open.get(&file()).copied() {
+                if let Some((_, Node::File(file))) = self.subject(call, root) {
                     let bytes = call.number(call.arguments.len() - 1);
                     self.add(call, Op::Resize { file, bytes });
                 }
             }
             "fsync" | "fdatasync" => {
-                if let Some((node, _)) = self.open.get(&file()).copied() {
+                if let Some((_, node)) = self.subject(call, root) {
                     self.add(call, Op::Sync(node));
                 }
             }
@@ -219,6 +216,18 @@ impl Recording {
             "renameat" | "renameat2" => self.renamed(call, &call.path(1), &call.path(3), root),
             other => panic!("{other} is not understood"),
         }
+    }
+
+    /// The descriptor of a call, and what it stands for. Its path tells that: numbers are used again, and the moments
+    /// of two threads are too rough to say in which order.
+    fn subject(&self, call: &Call<'_>, root: &Path) -> Option<(i32, Node)> {
+        let (number, path) = descriptor(call.arguments[0]);
+        let (number, path) = (number?, path?);
+        if path == root {
+            return Some((number, Node::Directory(0)));
+        }
+        let (directory, name) = self.place(&path, root)?;
+        Some((number, *self.directories[directory].get(&name)?))
     }
 
     fn add(&mut self, call: &Call<'_>, op: Op) {
@@ -247,14 +256,7 @@ impl Recording {
     fn opened(&mut self, call: &Call<'_>, root: &Path) {
         let (number, path) = descriptor(call.result);
         let (Some(number), Some(path)) = (number, path) else { return };
-        if path == root {
-            self.open.insert(number, (Node::Directory(0), 0));
-            return;
-        }
-        let Some((directory, name)) = self.place(&path, root) else {
-            self.open.remove(&number);
-            return;
-        };
+        let Some((directory, name)) = self.place(&path, root) else { return };
         let flags = call.arguments.iter().find(|argument| argument.starts_with("O_")).unwrap();
         let known = self.directories[directory].get(&name).copied();
         let node = known.unwrap_or_else(|| {
@@ -267,12 +269,12 @@ impl Recording {
             self.add(call, Op::Resize { file, bytes: 0 });
         }
         assert!(!flags.contains("O_APPEND"), "where it writes is not recorded");
-        self.open.insert(number, (node, 0));
+        self.places.insert((number, node), 0);
     }
 
-    fn written(&mut self, call: &Call<'_>, number: i32) {
-        let Some((Node::File(file), place)) = self.open.get_mut(&number) else { return };
-        let file = *file;
+    fn written(&mut self, call: &Call<'_>, root: &Path) {
+        let Some(open @ (_, Node::File(file))) = self.subject(call, root) else { return };
+        let place = self.places.entry(open).or_default();
         let mut data = match call.name {
             "write" | "pwrite64" => bytes(call.arguments[1]),
             _ => buffers(call.arguments[1]),
