@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(sent(&value, Format::FormUrlencoded).unwrap(), form);
         let pairs = json!([["a b", [1, true]], ["c", "ü&"]]);
         assert_eq!(sent(&pairs, Format::FormUrlencoded).unwrap(), form);
-        let json = r#"application/json|{"a b": [1, true], "c": "ü&", "d": null}"#;
+        let json = r#"application/json|{"a b": [1, true], "c": "\u00fc&", "d": null}"#;
         assert_eq!(sent(&value, Format::Json).unwrap(), json);
         assert!(sent(&json!(3), Format::FormUrlencoded).is_err());
     }

@@ -70,7 +70,7 @@ fn a_host_without_it_asks_takes_it_and_then_starts_it() {
         assert!(asked.is_here());
 
         let line = take(&sha256(), "n0nce", "raw");
-        assert_eq!(stdout(&run(shell, &line, home.path(), PROGRAM)), "k3sup-rs n0nce pushed\n");
+        assert_eq!(stdout(&run(shell, &line, home.path(), PROGRAM)), "k3sup-rs n0nce ready\nk3sup-rs n0nce pushed\n");
         assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
         assert_eq!(std::fs::read_dir(cached(home.path()).parent().unwrap()).unwrap().count(), 2);
 
@@ -106,7 +106,7 @@ fn what_is_cut_or_damaged_leaves_nothing() {
     for length in [0, 1, PROGRAM.len() - 1] {
         let line = take(&sha256(), "n", "raw");
         let output = run("/bin/sh", &line, home.path(), &PROGRAM[..length]);
-        assert_eq!(stdout(&output), "k3sup-rs n failed hash\n");
+        assert_eq!(stdout(&output), "k3sup-rs n ready\nk3sup-rs n failed hash\n");
         let left = std::fs::read_dir(home.path().join(".cache/k3sup-rs")).unwrap().count();
         assert_eq!(left, 0, "{length} bytes");
     }
@@ -123,7 +123,7 @@ fn a_packed_one_is_unpacked() {
     packed.write_all(PROGRAM).unwrap();
     let packed = packed.finish().unwrap();
     let output = run("/bin/sh", &take(&sha256(), "n", "gzip"), home.path(), &packed);
-    assert_eq!(stdout(&output), "k3sup-rs n pushed\n");
+    assert_eq!(stdout(&output), "k3sup-rs n ready\nk3sup-rs n pushed\n");
     assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
 }
 
@@ -218,7 +218,7 @@ fn a_directory_that_is_a_link_is_passed_over() {
     let hash = hex::encode(Sha256::digest(&program));
     let line = take(&hash, "n", "raw");
     let said = stdout(&run("/bin/sh", &line, home.path(), program.as_bytes()));
-    assert_eq!(said, "k3sup-rs n pushed\n");
+    assert_eq!(said, "k3sup-rs n ready\nk3sup-rs n pushed\n");
     assert_eq!(std::fs::read_dir(elsewhere.path()).unwrap().count(), 0);
     let own = rustix::process::geteuid().as_raw();
     let next = format!("/var/tmp/k3sup-rs-{own}/k3sup-rs-{}", &hash[..16]);
