@@ -53,9 +53,12 @@ impl Connector {
         let mut bucket = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.clone())
             .connect_timeout(CONNECT_TIMEOUT)
-            // What was sent and is acknowledged by nobody goes over another connection.
-            .tcp_user_timeout(ANSWER_TIMEOUT)
             .tcp_keepalive(ANSWER_TIMEOUT / 2);
+        #[cfg(target_os = "linux")]
+        {
+            // What was sent and is acknowledged by nobody goes over another connection.
+            bucket = bucket.tcp_user_timeout(ANSWER_TIMEOUT);
+        }
         // Without a word it is the environment's, as in K3s; no proxy leads to this very host.
         if config.proxy == "none" || (config.proxy.is_empty() && is_here(&config.endpoint)) {
             bucket = bucket.no_proxy();
