@@ -149,6 +149,9 @@ fn replaces_who_lost_its_disk(fleet: &mut Fleet) {
     lose_disk(fleet, "server2");
     writer.wait_for_more(20);
     fleet.boot_again("server2", false);
+    wait_for("its unit to make the directory again", || {
+        fleet.data("server2").exists().then_some(())
+    });
     ok(fleet, &["replace", "server2", "--yes"]);
     assert_good(fleet, writer);
 }

@@ -70,7 +70,10 @@ fn a_host_without_it_asks_takes_it_and_then_starts_it() {
         assert!(asked.is_here());
 
         let line = take(&sha256(), "n0nce", "raw");
-        assert_eq!(stdout(&run(shell, &line, home.path(), PROGRAM)), "k3sup-rs n0nce ready\nk3sup-rs n0nce pushed\n");
+        assert_eq!(
+            stdout(&run(shell, &line, home.path(), PROGRAM)),
+            "k3sup-rs n0nce ready\nk3sup-rs n0nce pushed\n"
+        );
         assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
         assert_eq!(std::fs::read_dir(cached(home.path()).parent().unwrap()).unwrap().count(), 2);
 

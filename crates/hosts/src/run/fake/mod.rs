@@ -175,7 +175,8 @@ impl World {
                 let own = *unit == layout.service;
                 let other = host.services.get(unit).copied().unwrap_or_default();
                 Observed::Service(ServiceFacts {
-                    exists: host.files.contains_key(&file) || (host.system.is_some() && host.packages.contains(unit)),
+                    exists: host.files.contains_key(&file)
+                        || (host.system.is_some() && host.packages.contains(unit)),
                     active: if own { host.running } else { other.running },
                     enabled: if own { host.enabled } else { other.enabled },
                     ..ServiceFacts::default()
