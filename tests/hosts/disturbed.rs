@@ -277,7 +277,9 @@ impl Bench {
             let said = shown(&output);
             assert!(run < RUNS, "it does not come to an end: {said}");
             // A cluster that has its quorum again has nothing to recover.
-            if verb == "recover" && said.contains("that is a quorum") {
+            if verb == "recover"
+                && ["that is a quorum", "has its quorum"].iter().any(|words| said.contains(words))
+            {
                 return;
             }
             let errors = String::from_utf8_lossy(&output.stderr).into_owned();
