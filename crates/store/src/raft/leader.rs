@@ -49,6 +49,10 @@ pub(crate) async fn lead(shared: Arc<Shared>) {
             progress.clear();
             continue;
         }
+        if !status.voters_to_be.is_empty() {
+            // A server that joins waits for its vote.
+            tick.reset_after(TICK / 10);
+        }
         if let Err(error) = tend(&shared, &status, &mut progress).await {
             tracing::debug!(%error, "the leader's housekeeping has to wait");
         }

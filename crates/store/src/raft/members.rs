@@ -247,7 +247,7 @@ impl Shared {
     }
 
     /// Hands leadership to `to`, or to a voter that answers, those first that have most of the log;
-    /// waits until it is done. Gives up when for an election time-out no quorum of voters can be reached.
+    /// waits until it is done. Gives up when for a quarter of an election time-out no quorum of voters can be reached.
     pub(crate) async fn transfer(&self, to: Option<MemberId>) -> Result<(), ConsensusError> {
         let status = fresh(self);
         if !status.is_leader() {
@@ -261,7 +261,7 @@ impl Shared {
         }
         let begun = Instant::now();
         let (hopeless, deadline) =
-            (begun + self.timing.election(), begun + 4 * self.timing.election());
+            (begun + self.timing.election() / 4, begun + 4 * self.timing.election());
         let mut watching = self.status.subscribe();
         // Each has more time than the one before, so that an election on a slow machine is not
         // disturbed for ever.

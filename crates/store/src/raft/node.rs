@@ -65,7 +65,15 @@ impl RaftNode {
     /// Starts a member: opens its log and newest snapshot, brings `state` (which must be new) to
     /// where it was, and begins to talk to its peers. A member that was never in a cluster waits to
     /// be contacted; the first of a new cluster needs [`Self::initialize`].
-    pub async fn start(options: RaftOptions, state: Arc<State>) -> Result<Self, StartError> {
+    pub fn start(
+        options: RaftOptions,
+        state: Arc<State>,
+    ) -> futures::future::BoxFuture<'static, Result<Self, StartError>> {
+        // Without the box, every crate that awaits this would compile all of openraft again.
+        Box::pin(Self::open(options, state))
+    }
+
+    async fn open(options: RaftOptions, state: Arc<State>) -> Result<Self, StartError> {
         let wal_options = WalOptions {
             cache_bytes: WAL_CACHE_BYTES,
             observer: options.observers.wal_sync.clone(),
@@ -112,6 +120,7 @@ impl RaftNode {
             removed: watch::Sender::new(false),
             supersedes: options.supersedes.clone(),
             superseded: watch::Sender::new(None),
+            greeted: tokio::sync::Notify::new(),
             traffic: options.observers.traffic.clone().unwrap_or_else(|| Arc::new(())),
         })));
         let snap_dir = options.dir.join("snap");

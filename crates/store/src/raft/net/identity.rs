@@ -62,6 +62,8 @@ pub(crate) struct Context {
     pub(crate) supersedes: Vec<ClusterId>,
     /// Set when a peer says that another cluster took this one's place.
     pub(crate) superseded: watch::Sender<Option<ClusterId>>,
+    /// Told when a peer connects: who could not be reached may be back.
+    pub(crate) greeted: tokio::sync::Notify,
     /// Counts what passes.
     pub(crate) traffic: Arc<dyn Traffic>,
 }

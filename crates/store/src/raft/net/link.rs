@@ -159,11 +159,11 @@ impl Dialer {
                         let _ = call.reply.send(Err(CallError::NotSent(why.clone())));
                     };
                     refuse(first);
-                    let wait = sleep(backoff);
+                    let wait = timeout(backoff, self.context.greeted.notified());
                     tokio::pin!(wait);
                     loop {
                         tokio::select! {
-                            () = &mut wait => break,
+                            _ = &mut wait => break,
                             call = calls.recv() => match call {
                                 Some(call) => refuse(call),
                                 None => return,

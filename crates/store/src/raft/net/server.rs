@@ -182,6 +182,7 @@ async fn talk(
     writer: WriteHalf<Stream>,
     shared: Arc<Shared>,
 ) -> io::Result<()> {
+    shared.links.context.greeted.notify_waiters();
     let (replies, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
     let traffic = shared.links.context.traffic.clone();
     let asked = async {

@@ -24,6 +24,7 @@ fn context(ca: &Ca, id: MemberId, cluster: ClusterId, supersedes: &[ClusterId]) 
         removed: watch::Sender::new(false),
         supersedes: supersedes.to_vec(),
         superseded: watch::Sender::new(None),
+        greeted: tokio::sync::Notify::new(),
         traffic: Arc::new(()),
     })
 }
