@@ -22,3 +22,4 @@
       mv "$part" '{{ layout.binary }}-{{ k3s_source.version }}'
     creates: "{{ layout.binary }}-{{ k3s_source.version }}"
     timeout: 1800
+  register: download

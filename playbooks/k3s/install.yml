@@ -38,6 +38,8 @@
         dest: "{{ layout.binary }}"
         mode: "0755"
       notify: restart the node
+      # A check downloads nothing.
+      when: not (ansible_check_mode and download.changed)
 
 - name: Directory of images
   file:
@@ -88,6 +90,8 @@
         path: "{{ layout.bin_dir }}/{{ item }}"
         state: link
         src: k3s
+        # In a check of a new host the program is not there.
+        force: true
       loop: [kubectl, crictl, ctr]
       loop_control:
         index_var: at

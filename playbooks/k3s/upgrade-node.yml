@@ -24,7 +24,8 @@
     mode: "0755"
   check_mode: true
   register: given
-  when: k3s_source.url | length > 0
+  # A check downloads nothing.
+  when: k3s_source.url | length > 0 and not (ansible_check_mode and download.changed)
 - name: The others can do without it
   member:
     state: spare
@@ -83,7 +84,7 @@
         dest: "{{ layout.binary }}"
         mode: "0755"
         validate: "%s --version"
-      when: k3s_source.url | length > 0
+      when: given is not skipped
     - name: Restart
       service:
         name: "{{ layout.service }}"
