@@ -3,6 +3,10 @@
 - name: Take the node out of the cluster that goes on
   when: not run.ends_cluster
   block:
+    - name: A server stays
+      fail:
+        msg: no server would be left; to end the cluster, reset all its servers and agents in one run
+      when: groups.servers | difference(ansible_play_hosts_all) | length == 0
     - name: Step back
       import_tasks: k3s/step-back.yml
     - name: Its member

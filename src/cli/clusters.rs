@@ -119,6 +119,9 @@ pub fn private_directory(name: &str) -> Result<PathBuf, Failure> {
 
 /// An I/O error with the path it is about.
 pub fn failed(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(ExitCode::Error, format!("{}: {error}", path.display()))
-        .hint("make it readable and writable for you alone")
+    let failure = Failure::new(ExitCode::Error, format!("{}: {error}", path.display()));
+    if error.kind() == std::io::ErrorKind::NotFound {
+        return failure;
+    }
+    failure.hint("make it readable and writable for you alone")
 }

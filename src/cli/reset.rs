@@ -2,7 +2,9 @@
 
 use super::ask;
 use super::playbook::{self, Purpose, RunArgs};
+use crate::cluster::layout::Role;
 use crate::error::Failure;
+use crate::inventory::Host;
 
 /// What to take down, and how.
 #[derive(Debug, clap::Args)]
@@ -21,8 +23,8 @@ pub struct Args {
 
 /// Asks, then removes.
 pub async fn run(args: Args) -> Result<(), Failure> {
+    let inventory = args.run.cluster()?;
     if !args.run.check {
-        let inventory = args.run.cluster()?;
         let which = args.run.limit.as_deref().map_or_else(
             || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
             |limit| format!("the hosts of `{limit}`"),
@@ -33,8 +35,13 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         );
         ask::confirm(&question, args.run.yes)?;
     }
-    // Without a limit the cluster is meant to end: nothing is left whose quorum could be lost.
-    let purpose = Purpose::Reset { whole: args.run.limit.is_none() };
+    // With all its nodes the cluster is meant to end: nothing is left whose quorum could be lost.
+    let whole = args.run.limit.as_deref().is_none_or(|limit| {
+        let chosen = inventory.select(limit).unwrap_or_default();
+        let is_node = |host: &&Host| matches!(host.role, Some(Role::Server | Role::Agent));
+        inventory.hosts.iter().filter(is_node).all(|node| chosen.contains(&node.name))
+    });
+    let purpose = Purpose::Reset { whole };
     let finished = playbook::run(&args.run, "reset.yml", purpose).await?;
     playbook::ended(&finished.summary, args.run.check)?;
     let now = "The hosts are as they were before. To begin anew:";

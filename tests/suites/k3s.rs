@@ -42,6 +42,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     let vars = "    tls_san: [api.example.com]\n    config: {flannel-backend: none, node-label: [zone=a]}\n    \
                 dedicated_control_plane: true\n    k3s_registries: {mirrors: {docker.io: {endpoint: [https://r]}}}\n";
     let Some(lab) = lab("88.1", 3, 1, vars) else { return };
+    lab.refused("up", &["--check", "--diff"], 7);
     lab.up(&[]);
     let nodes = lab.ok(["nodes", "-i", lab.inventory_path()]);
     assert_eq!(nodes.matches(" Ready ").count(), 4, "{nodes}");
@@ -300,7 +301,9 @@ fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
     assert_eq!(members(&lab).len(), 2);
     let nodes = lab.ok(["nodes", "-i", lab.inventory_path()]);
     assert!(!nodes.contains("server3") && !nodes.contains("agent1"), "{nodes}");
-    lab.ok(["reset", "-i", lab.inventory_path(), "--yes"]);
+    let said = lab.refused("reset", &["--limit", "servers"], 2);
+    assert!(said.contains("no server would be left"), "{said}");
+    lab.ok(["reset", "-i", lab.inventory_path(), "--yes", "--limit", "servers:agents"]);
     for host in ["server1", "server2", "server3", "agent1"] {
         let dir = lab.host_dir(host);
         for path in ["etc/rancher", "var/lib/rancher", "usr/local/bin/k3s"] {

@@ -143,7 +143,10 @@ fn text(quoted: &str) -> String {
 /// `12<path>`; a file that is deleted has no path.
 fn descriptor(text: &str) -> (Option<i32>, Option<PathBuf>) {
     let (number, rest) = text.split_once('<').unwrap_or((text, ""));
-    let path = rest.split('>').next().filter(|path| path.starts_with("\\x") && !rest.ends_with("(deleted)"));
+    let path = rest
+        .split('>')
+        .next()
+        .filter(|path| path.starts_with("\\x") && !rest.ends_with("(deleted)"));
     (number.parse().ok(), path.map(|path| PathBuf::from(self::text(path))))
 }
 
