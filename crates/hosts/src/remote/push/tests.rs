@@ -115,7 +115,7 @@ fn what_is_cut_or_damaged_leaves_nothing() {
     }
     let line = take(&sha256(), "n", "gzip");
     let output = run("/bin/sh", &line, home.path(), b"not gzip");
-    assert!(stdout(&output).starts_with("k3sup-rs n failed"), "{output:?}");
+    assert!(stdout(&output).starts_with("k3sup-rs n ready\nk3sup-rs n failed"), "{output:?}");
 }
 
 #[test]
