@@ -209,7 +209,7 @@ impl Bench {
             std::fs::remove_dir_all(self.fleet.data(server)).unwrap();
         }
         others.clone().for_each(|server| self.fleet.switch_on(server));
-        others.for_each(|server| self.fleet.network.wait(self.fleet.machine(server)));
+        others.for_each(|server| self.fleet.network.wait_for_logins(self.fleet.machine(server)));
     }
 
     /// Runs it and strikes when its moment has come; true when it ended well all the same.
@@ -256,7 +256,12 @@ impl Bench {
             assert_ne!(status.code(), None, "it crashed");
             assert_ne!(status.code(), Some(101), "it panicked");
         }
-        self.fleet.network.wait(self.fleet.machine(point.victim));
+        let victim = self.fleet.machine(point.victim);
+        if point.verb == "recover" {
+            self.fleet.network.wait_for_logins(victim);
+        } else {
+            self.fleet.network.wait(victim);
+        }
         status.success()
     }
 

@@ -306,6 +306,17 @@ impl Network {
         });
     }
 
+    /// Waits until a machine lets people in. Its boot is not over while its node waits for a quorum to join.
+    #[track_caller]
+    pub fn wait_for_logins(&self, machine: &Machine) {
+        wait_for(&format!("{} to take logins", machine.name), || {
+            self.on(machine, "systemctl is-active systemd-user-sessions")
+                .status
+                .success()
+                .then_some(())
+        });
+    }
+
     /// Pulls a machine's cable, or plugs it in again.
     pub fn cable(&self, machine: &Machine, plugged: bool) {
         let state = if plugged { "up" } else { "down" };

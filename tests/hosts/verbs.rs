@@ -225,7 +225,7 @@ fn recovers(fleet: &mut Fleet) {
         fleet.switch_on(server);
     }
     for server in SERVERS {
-        fleet.network.wait(fleet.machine(server));
+        fleet.network.wait_for_logins(fleet.machine(server));
     }
     ok(fleet, &["recover", "--yes"]);
     assert_ne!(assert_agreed(fleet), before);
