@@ -4,6 +4,7 @@ mod asked;
 mod calls;
 mod health;
 mod peers;
+mod process;
 mod work;
 
 use prometheus::core::Collector;
@@ -18,6 +19,7 @@ use self::calls::Calls;
 pub(crate) use self::calls::Rpc;
 use self::health::HealthChecks;
 pub use self::peers::PeerMetrics;
+use self::process::Process;
 use self::work::WorkCounters;
 use super::ETCD_API_VERSION;
 use super::convert::alarm_type;
@@ -56,6 +58,7 @@ pub struct Metrics {
     pub(crate) checks: HealthChecks,
     /// What else was asked of it.
     pub(crate) asked: Asked,
+    process: Process,
     state: StateGauges,
     work: WorkCounters,
 }
@@ -65,9 +68,8 @@ impl Metrics {
     pub fn new() -> prometheus::Result<Self> {
         let registry = Registry::new();
         let r = &registry;
-        #[cfg(target_os = "linux")]
-        r.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
         Ok(Self {
+            process: Process::new(r)?,
             calls: Calls::new(r)?,
             client_received: counter(
                 r,
@@ -209,6 +211,7 @@ impl Metrics {
 
     /// The text that Prometheus reads, with the gauges as they are now.
     pub(crate) fn render(&self, member: &Member) -> prometheus::Result<Vec<u8>> {
+        self.process.refresh();
         self.state.set(member);
         self.work.set(&member.state);
         let mut text = Vec::with_capacity(64 * 1024);

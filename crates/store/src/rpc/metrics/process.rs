@@ -1,0 +1,89 @@
+//! What this process takes, under the names that Prometheus's client libraries use. Read from `/proc`
+//! (proc(5)): the library's own collector costs four more crates.
+
+use std::fs;
+
+use prometheus::{IntCounter, IntGauge, Registry};
+use rustix::process::{Resource, getrlimit};
+
+use super::{counter, gauge};
+
+/// Ticks in a second, as Linux tells times to programs (`USER_HZ`).
+const TICKS: i64 = 100;
+
+/// Reads a number; `None` where the system does not tell it.
+type Reading = fn() -> Option<i64>;
+
+const GAUGES: [(&str, &str, Reading); 6] = [
+    ("process_open_fds", "Number of open file descriptors.", || {
+        fs::read_dir("/proc/self/fd").ok()?.count().try_into().ok()
+    }),
+    ("process_max_fds", "Maximum number of open file descriptors.", || {
+        getrlimit(Resource::Nofile).current?.try_into().ok()
+    }),
+    ("process_virtual_memory_bytes", "Virtual memory size in bytes.", || stat(23)),
+    ("process_resident_memory_bytes", "Resident memory size in bytes.", || {
+        Some(named("/proc/self/status", "VmRSS:")? * 1024)
+    }),
+    (
+        "process_start_time_seconds",
+        "Start time of the process since unix epoch in seconds.",
+        || Some(named("/proc/stat", "btime")? + stat(22)? / TICKS),
+    ),
+    ("process_threads", "Number of OS threads in the process.", || stat(20)),
+];
+
+/// The numbers of this process.
+pub(super) struct Process {
+    cpu: parking_lot::Mutex<IntCounter>,
+    gauges: Vec<(IntGauge, Reading)>,
+}
+
+impl Process {
+    pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
+        let help = "Total user and system CPU time spent in seconds.";
+        let gauges = GAUGES.map(|(name, help, read)| Ok((gauge(registry, name, help)?, read)));
+        Ok(Self {
+            cpu: counter(registry, "process_cpu_seconds_total", help)?.into(),
+            gauges: gauges.into_iter().collect::<prometheus::Result<_>>()?,
+        })
+    }
+
+    /// Reads them again.
+    pub(super) fn refresh(&self) {
+        for (gauge, read) in &self.gauges {
+            gauge.set(read().unwrap_or(0));
+        }
+        let cpu = self.cpu.lock();
+        let seconds = [14, 15].into_iter().filter_map(stat).sum::<i64>() / TICKS;
+        cpu.inc_by(seconds.unsigned_abs().saturating_sub(cpu.get()));
+    }
+}
+
+/// A field of `/proc/self/stat`, by its number in proc(5). The second is a name, which may have spaces.
+fn stat(field: usize) -> Option<i64> {
+    let text = fs::read_to_string("/proc/self/stat").ok()?;
+    text.rsplit_once(')')?.1.split_whitespace().nth(field.checked_sub(3)?)?.parse().ok()
+}
+
+/// The number behind `name` at the beginning of a line of a file.
+fn named(path: &str, name: &str) -> Option<i64> {
+    let text = fs::read_to_string(path).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_numbers_fit_this_process() {
+        let [open, most, all, resident, started, threads] =
+            GAUGES.map(|(_, _, read)| read().unwrap());
+        assert!((3..=most).contains(&open), "{open} of {most}");
+        assert!((1 << 20..all).contains(&resident), "{resident} of {all}");
+        let age = time::OffsetDateTime::now_utc().unix_timestamp() - started;
+        assert!((-2..86_400).contains(&age), "{age}");
+        assert!((1..10_000).contains(&threads), "{threads}");
+    }
+}
