@@ -30,7 +30,7 @@ fn clusters(lab: &Lab) -> BTreeSet<String> {
 
 /// What differs from cluster to cluster and from join to join.
 fn is_fresh_each_time(path: &str) -> bool {
-    let volatile = ["/run/", "/var/log/", "/tmp/", "/db/etcd/"];
+    let volatile = ["/run/", "/var/log/", "/tmp/", "/db/etcd/", "/k3sup-rs-hash-"];
     volatile.iter().any(|part| path.contains(part))
 }
 

@@ -3,8 +3,10 @@
 //! [`limits`], [`secret`], [`error`]: numbers, secrets and exit codes. [`yaml`]: text to values with
 //! their places. [`pki`]: certificates and tokens. [`cluster`]: what high availability means.
 //! [`protocol`]: the words between the control machine and a host. [`vault`]: what `ansible-vault` encrypts.
+//! [`digest`]: SHA-256 of much data.
 
 pub mod cluster;
+pub mod digest;
 pub mod error;
 pub mod limits;
 pub mod pki;

@@ -8,7 +8,7 @@ pub mod lab;
 pub mod remote;
 pub mod run;
 
-use k3sup_rs_base::{cluster, error, limits, pki, protocol, secret, vault, version, yaml};
+use k3sup_rs_base::{cluster, digest, error, limits, pki, protocol, secret, vault, version, yaml};
 use k3sup_rs_node::node;
 use k3sup_rs_plan::{inventory, modules, plan, playbook, template};
 use k3sup_rs_store::{raft, rpc, store};

@@ -4,4 +4,4 @@ pub mod raft;
 pub mod rpc;
 pub mod store;
 
-use k3sup_rs_base::{cluster, error, limits, pki, secret};
+use k3sup_rs_base::{cluster, digest, error, limits, pki, secret};

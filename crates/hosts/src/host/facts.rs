@@ -235,12 +235,7 @@ mod tests {
 
     #[tokio::test]
     async fn this_machine_is_described() {
-        let host = Host {
-            lab_root: None,
-            manager: Manager::None,
-            sha256: None,
-            doors: crate::host::measure::Doors::default(),
-        };
+        let host = Host { lab_root: None, manager: Manager::None, ..Host::detect(None) };
         let facts = read(&host).await.unwrap();
         assert_eq!(facts.architecture, std::env::consts::ARCH);
         assert!(facts.cpus > 0 && facts.memory_bytes > 0 && facts.clock_unix_ms > 0);
@@ -254,8 +249,7 @@ mod tests {
         let host = |root: &str| Host {
             lab_root: Some(root.into()),
             manager: Manager::None,
-            sha256: None,
-            doors: crate::host::measure::Doors::default(),
+            ..Host::detect(None)
         };
         let one = read(&host("/lab/one")).await.unwrap();
         let two = read(&host("/lab/two")).await.unwrap();

@@ -27,6 +27,7 @@ pub struct Host {
     pub(crate) lab_root: Option<PathBuf>,
     pub(crate) manager: Manager,
     pub(crate) sha256: Option<String>,
+    pub(crate) hashes: files::Hashes,
     /// Listeners that a measurement needs.
     pub(crate) doors: Doors,
 }
@@ -38,14 +39,19 @@ impl Host {
     pub fn detect(sha256: Option<String>) -> Self {
         let lab_root = std::env::var_os(crate::lab::ROOT_VARIABLE).map(PathBuf::from);
         let manager = Manager::detect(lab_root.as_deref());
-        Self { manager, lab_root, sha256, doors: Doors::default() }
+        // An executor that was verified was pushed: its directory is ours, and goes with it.
+        let pushed = sha256.as_ref().and_then(|_| std::env::current_exe().ok());
+        let hashes = files::Hashes::kept_in(pushed.and_then(|path| Some(path.parent()?.into())));
+        Self { manager, lab_root, sha256, hashes, doors: Doors::default() }
     }
 
     async fn read(&self, read: Read) -> HostResult<Observed> {
         match read {
             Read::Facts => facts::read(self).await.map(|facts| Observed::Facts(Box::new(facts))),
             Read::Path { path, follow, hash } => {
-                blocking(move || files::stat(&path, follow, hash)).await.map(Observed::Path)
+                let hashes = hash.then(|| self.hashes.clone());
+                let facts = blocking(move || files::stat_by(&path, follow, hashes.as_ref()));
+                facts.await.map(Observed::Path)
             }
             Read::File { path, bytes_max } => {
                 blocking(move || files::content(&path, bytes_max)).await.map(Observed::File)

@@ -10,12 +10,13 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 
 use super::RemoteError;
 use super::elf::{self, Needs};
 use super::packed;
+use crate::digest::Sha256;
+use crate::host::files::Hashes;
 
 /// How far into a file its ELF header tells the machine (elf(5), `e_machine`).
 const ELF_HEADER_BYTES: usize = 20;
@@ -23,6 +24,7 @@ const ELF_HEADER_BYTES: usize = 20;
 /// A binary that is pushed to hosts. Read once, when first needed.
 pub struct Executor {
     path: PathBuf,
+    sha256: OnceCell<String>,
     loaded: OnceCell<Loaded>,
     compressed: OnceCell<Bytes>,
     /// Where the packed bytes are kept for later runs, if anywhere.
@@ -66,6 +68,8 @@ impl Executor {
         let small = SMALL.get_or_init(|| async {
             let path = std::env::current_exe().ok()?.with_file_name("k3sup-rs-executor");
             let small = Self::kept_at(path, packed::directory());
+            // So that the hash is remembered.
+            small.sha256().await.ok()?;
             crate::protocol::is_marked(&small.load().await.ok()?.bytes).then_some(small)
         });
         small.await.clone().unwrap_or_else(Self::own)
@@ -78,8 +82,8 @@ impl Executor {
 
     /// The binary at `path`, which is packed once for all runs that keep it in `kept`.
     pub(super) fn kept_at(path: impl Into<PathBuf>, kept: Option<PathBuf>) -> Arc<Self> {
-        let (path, loaded, compressed) = (path.into(), OnceCell::new(), OnceCell::new());
-        Arc::new(Self { path, loaded, compressed, kept })
+        let (sha256, loaded, compressed) = Default::default();
+        Arc::new(Self { path: path.into(), sha256, loaded, compressed, kept })
     }
 
     /// Where it is on this machine.
@@ -87,20 +91,32 @@ impl Executor {
         &self.path
     }
 
-    /// Reads and hashes it, the first time.
+    /// Its hash in hex, which an earlier run may have remembered: a host that has it needs no more.
+    pub(crate) async fn sha256(&self) -> Result<&str, RemoteError> {
+        if let Some(loaded) = self.loaded.get() {
+            return Ok(&loaded.sha256);
+        }
+        let hashed = || self.look(|path, hashes| hashes.of(path).map_err(io::Error::other));
+        self.sha256.get_or_try_init(hashed).await.map(String::as_str)
+    }
+
+    /// Reads it, the first time.
     pub(crate) async fn load(&self) -> Result<&Loaded, RemoteError> {
-        self.loaded
-            .get_or_try_init(|| async {
-                let path = self.path.clone();
-                let read = tokio::task::spawn_blocking(move || read(&path)).await;
-                read.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
-                    RemoteError::Executor {
-                        message: format!("cannot read {}: {error}", self.path.display()),
-                        hint: None,
-                    }
-                })
-            })
-            .await
+        self.loaded.get_or_try_init(|| self.look(read)).await
+    }
+
+    /// Does `work` on its file, which blocks.
+    async fn look<T: Send + 'static>(
+        &self,
+        work: fn(&Path, &Hashes) -> io::Result<T>,
+    ) -> Result<T, RemoteError> {
+        let path = self.path.clone();
+        let hashes = Hashes::kept_in(self.kept.as_ref().map(|kept| kept.with_file_name("hashes")));
+        let done = tokio::task::spawn_blocking(move || work(&path, &hashes)).await;
+        done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
+            let message = format!("cannot read {}: {error}", self.path.display());
+            RemoteError::Executor { message, hint: None }
+        })
     }
 
     /// Its bytes in gzip's format, compressed the first time or found from an earlier run.
@@ -120,10 +136,11 @@ impl Executor {
     }
 }
 
-fn read(path: &Path) -> io::Result<Loaded> {
-    let mut bytes = Vec::new();
-    File::open(path)?.read_to_end(&mut bytes)?;
-    let sha256 = hex::encode(Sha256::digest(&bytes));
+fn read(path: &Path, hashes: &Hashes) -> io::Result<Loaded> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    file.read_to_end(&mut bytes)?;
+    let known = hashes.known(path, &file.metadata()?);
+    let sha256 = known.unwrap_or_else(|| hex::encode(Sha256::digest(&bytes)));
     let (machine, needs) = (machine(&bytes), elf::needs(&bytes));
     Ok(Loaded { sha256, machine, needs, bytes: Bytes::from(bytes) })
 }

@@ -9,8 +9,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use etcetera::BaseStrategy as _;
-use sha2::{Digest as _, Sha256};
 
+use crate::digest::Sha256;
 use crate::host::files::{make_private_directory, replace_private};
 
 /// How many are kept: this program's, those of other machines, and of the last versions.

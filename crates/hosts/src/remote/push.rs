@@ -178,7 +178,7 @@ fn quoted(word: &str) -> String {
 /// encrypting it. The host verifies it like any other, and what cannot be copied is pushed.
 pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteError> {
     let cache = home.join(".cache/k3sup-rs");
-    let path = cache.join(format!("k3sup-rs-{}", beginning(&executor.load().await?.sha256)));
+    let path = cache.join(format!("k3sup-rs-{}", beginning(executor.sha256().await?)));
     if path.exists() || crate::host::files::make_private_directory(&cache).is_err() {
         return Ok(());
     }

@@ -55,8 +55,7 @@ pub(super) async fn enter(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<FrameSession, RemoteError> {
-    let loaded = options.executor.load().await?;
-    let answer = match start(name, shell, &mut way, &loaded.sha256).await? {
+    let answer = match start(name, shell, &mut way, options.executor.sha256().await?).await? {
         Started::Session(session) => return Ok(*session),
         Started::Answer(answer) => answer,
         Started::Again(_) => return Err(no_terminal(name)),

@@ -1,14 +1,13 @@
 //! Files of this machine on their way to hosts.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
+use crate::digest::Sha256;
 use crate::modules::LocalFile;
 
 /// A long file, once it was hashed.
@@ -45,22 +44,10 @@ impl LocalFiles {
         if let Some(file) = known.as_ref().filter(|file| file.size == size) {
             return Ok(LocalContent::Long(file.clone()));
         }
-        let sha256 = sha256_of(path)?;
+        let sha256 = hex::encode(Sha256::of_all(fs::File::open(path)?)?);
         let file =
             LocalFile { path: std::path::absolute(path)?.to_string_lossy().into(), sha256, size };
         *known = Some(file.clone());
         Ok(LocalContent::Long(file))
     }
-}
-
-fn sha256_of(path: &Path) -> io::Result<String> {
-    let mut file = fs::File::open(path)?;
-    let mut hasher = Sha256::new();
-    let mut chunk = vec![0; 256 * 1024];
-    loop {
-        let length = file.read(&mut chunk)?;
-        let Some(bytes @ [_, ..]) = chunk.get(..length) else { break };
-        hasher.update(bytes);
-    }
-    Ok(hex::encode(hasher.finalize()))
 }

@@ -6,11 +6,11 @@ use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
 use super::{absolute, create_private, failed};
+use crate::digest::Sha256;
 use crate::host::serve::blocking;
 use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
@@ -48,7 +48,7 @@ impl Grown {
         super::remove(path)?;
         let path = absolute(path)?.to_owned();
         let file = create_private(&path).map_err(failed("write", &path))?;
-        Ok(Self { path, file, length: 0, hasher: Sha256::new(), syncing: None })
+        Ok(Self { path, file, length: 0, hasher: Sha256::default(), syncing: None })
     }
 
     /// Whether it is to become `place`.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rustix::fs::{Access, AtFlags, CWD, OFlags};
-use sha2::{Digest as _, Sha256};
 
-use super::{MODE_BITS, absolute, failed, lstat};
+use super::{Hashes, MODE_BITS, absolute, failed, lstat};
+use crate::digest::Sha256;
 use crate::host::users;
 use crate::protocol::error::HostResult;
 use crate::protocol::{HostError, HostErrorKind, Inode, Observed, PathFacts, PathKind};
@@ -19,6 +19,15 @@ const TREE_ENTRIES_MAX: usize = 100_000;
 
 /// What is at `path`; `None` when nothing is.
 pub(crate) fn stat(path: &str, follow: bool, hash: bool) -> HostResult<Option<PathFacts>> {
+    stat_by(path, follow, hash.then_some(&Hashes::default()))
+}
+
+/// The same; a file is hashed if there are `hashes`, which may know it already.
+pub(crate) fn stat_by(
+    path: &str,
+    follow: bool,
+    hashes: Option<&Hashes>,
+) -> HostResult<Option<PathFacts>> {
     let path = absolute(path)?;
     let found = if follow { followed(path)? } else { lstat(path)? };
     let Some(found) = found else { return Ok(None) };
@@ -28,9 +37,9 @@ pub(crate) fn stat(path: &str, follow: bool, hash: bool) -> HostResult<Option<Pa
         kind if kind.is_symlink() => PathKind::Link,
         _ => PathKind::Other,
     };
-    let sha256 = match kind {
+    let sha256 = match (kind, hashes) {
         // What this user may not read is none of a task's business but to name it.
-        PathKind::File if hash => hash_file(path).map(Some).or_else(unreadable)?,
+        (PathKind::File, Some(hashes)) => hashes.of(path).map(Some).or_else(unreadable)?,
         _ => None,
     };
     let (target, real) = match kind {
@@ -173,7 +182,7 @@ impl Digester {
             "md5" => Box::new(md5::Md5::default()),
             "sha1" => Box::new(sha1::Sha1::default()),
             "sha224" => Box::new(sha2::Sha224::default()),
-            "sha256" => Box::new(Sha256::default()),
+            "sha256" => Box::new(sha2::Sha256::default()),
             "sha384" => Box::new(sha2::Sha384::default()),
             "sha512" => Box::new(sha2::Sha512::default()),
             other => {
@@ -213,15 +222,7 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// SHA-256 of a file's content, hex.
 pub(crate) fn hash_file(path: &Path) -> HostResult<String> {
-    let mut file = open(path).map_err(failed("read", path))?;
-    let mut hasher = Sha256::new();
-    let mut chunk = vec![0; 256 * 1024];
-    loop {
-        let length = file.read(&mut chunk).map_err(failed("read", path))?;
-        let Some(bytes @ [_, ..]) = chunk.get(..length) else { break };
-        hasher.update(bytes);
-    }
-    Ok(hex::encode(hasher.finalize()))
+    open(path).and_then(Sha256::of_all).map(hex::encode).map_err(failed("read", path))
 }
 
 /// A regular file's content; `None` when nothing is there.

@@ -4,6 +4,7 @@
 //! what is touched.
 
 mod grow;
+mod hashes;
 mod look;
 mod put;
 
@@ -21,7 +22,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
 
 pub(crate) use grow::{Grown, PART_ENDING, receive};
-pub(crate) use look::{Digester, content, digest, glob, hash_file, names, part, space, stat, tree};
+pub(crate) use hashes::Hashes;
+pub(crate) use look::{
+    Digester, content, digest, glob, hash_file, names, part, space, stat, stat_by, tree,
+};
 pub(crate) use put::put;
 
 use crate::host::users;

@@ -5,7 +5,6 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -14,6 +13,7 @@ use super::{
     MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
     temporary_beside,
 };
+use crate::digest::Sha256;
 use crate::host::commands;
 use crate::host::serve::blocking;
 use crate::protocol::error::HostResult;
@@ -182,7 +182,7 @@ fn fill(file: &mut File, content: &FileContent, path: &Path) -> HostResult<()> {
 
 fn copy(to: &mut File, from: &Path, sha256: &str, path: &Path) -> HostResult<()> {
     let mut source = File::open(from).map_err(failed("copy from", from))?;
-    let mut hasher = Sha256::new();
+    let mut hasher = Sha256::default();
     each_chunk(&mut source, from, |bytes| {
         hasher.update(bytes);
         to.write_all(bytes).map_err(failed("write", path))

@@ -16,12 +16,7 @@ impl Caller {
     fn new() -> Self {
         let (near, far) = tokio::io::duplex(1 << 16);
         let server = tokio::spawn(async move {
-            let host = Host {
-                lab_root: None,
-                manager: Manager::None,
-                sha256: None,
-                doors: crate::host::measure::Doors::default(),
-            };
+            let host = Host { lab_root: None, manager: Manager::None, ..Host::detect(None) };
             let (input, output) = tokio::io::split(far);
             serve(&host, input, output).await
         });

@@ -28,6 +28,6 @@ pub(super) async fn connect(
 ) -> Result<FrameSession, RemoteError> {
     // The binary is hashed while the network is waited for.
     let (connection, _) =
-        tokio::join!(client::login(target, options, progress), options.executor.load());
+        tokio::join!(client::login(target, options, progress), options.executor.sha256());
     enter(name, &Shell::Ssh(connection?), way, options, progress).await
 }

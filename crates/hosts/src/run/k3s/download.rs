@@ -15,10 +15,11 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
-use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+
+use crate::digest::Sha256;
 
 /// How long connecting, and each piece of an answer, may take.
 const STEP_TIME: Duration = Duration::from_secs(60);
@@ -178,7 +179,7 @@ impl Downloads {
         path: &Path,
     ) -> Result<String, DownloadError> {
         let mut body = self.follow(url).await?.into_body();
-        let mut hasher = Sha256::new();
+        let mut hasher = Sha256::default();
         loop {
             let frame = timeout(STEP_TIME, body.frame()).await;
             let Some(frame) = frame.map_err(|_| failed(url, "it stopped in the middle"))? else {

@@ -1,9 +1,9 @@
 //! The checksum of an entry, the sum over all, and the directory. Pure.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use sha2::{Digest as _, Sha256};
 
 use super::Mark;
+use crate::digest::Sha256;
 
 /// Bytes of a checksum.
 const CHECKSUM_BYTES: usize = 16;
@@ -16,11 +16,11 @@ const FIXED_BYTES: usize = 76;
 
 /// First half of the SHA-256 over the key's length, key and value, as a number.
 pub(super) fn checksum(key: &[u8], value: &[u8]) -> u128 {
-    let mut hash = Sha256::new();
-    hash.update((key.len() as u64).to_le_bytes());
+    let mut hash = Sha256::default();
+    hash.update(&(key.len() as u64).to_le_bytes());
     hash.update(key);
     hash.update(value);
-    let [first, _] = halves(&hash.finalize().into());
+    let [first, _] = halves(&hash.finalize());
     first
 }
 

@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 
 use super::format::{
     ALIGN, FOOTER_BYTES, FORMAT, Footer, HASH_BYTES, HEADER_BYTES_MAX, MAGIC, PREFIX_BYTES,
     RATIO_MAX, decode_header,
 };
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
+use crate::digest::Sha256;
 
 /// Largest window that the decompressor may be made to keep: 2^23 bytes. The writer's is smaller.
 const WINDOW_LOG_MAX: u32 = 23;
@@ -269,17 +269,9 @@ fn split_numbers(bytes: &[u8]) -> Option<(u32, u32)> {
 fn check_hash(file: &File, path: &Path, file_bytes: u64) -> Result<[u8; 32], SnapshotError> {
     let covered = file_bytes - HASH_BYTES as u64;
     let mut section = Section { file, at: 0, end: covered };
-    let mut hash = Sha256::new();
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        match section.read(&mut chunk).map_err(SnapshotError::io("read", path))? {
-            0 => break,
-            read => hash.update(chunk.get(..read).unwrap_or_default()),
-        }
-    }
+    let found = Sha256::of_all(&mut section).map_err(SnapshotError::io("read", path))?;
     let mut expected = [0; HASH_BYTES];
     file.read_exact_at(&mut expected, covered).map_err(SnapshotError::io("read", path))?;
-    let found: [u8; HASH_BYTES] = hash.finalize().into();
     if section.at != covered || found != expected {
         return Err(SnapshotError::damaged(path, "its SHA-256 is not the one at its end"));
     }

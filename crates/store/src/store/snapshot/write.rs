@@ -5,11 +5,11 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags};
-use sha2::{Digest as _, Sha256};
 
 use super::format::{Footer, MEMBERSHIP_BYTES_MAX, encode_header, padding};
 use super::read::verify_file;
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
+use crate::digest::Sha256;
 use crate::store::fs::{create_private_file, parent, sync_dir};
 
 /// Fast rather than small: the log is purged only when this is done.
@@ -52,7 +52,7 @@ impl<W: Write> SnapshotEncoder<W> {
             let limit = MEMBERSHIP_BYTES_MAX;
             return Err(SnapshotError::TooLarge { what: "the membership", bytes, limit }.into());
         }
-        let mut out = Hashing { inner: writer, hash: Sha256::new(), bytes: 0 };
+        let mut out = Hashing { inner: writer, hash: Sha256::default(), bytes: 0 };
         out.write_all(&encode_header(&header))?;
         let header_bytes = out.bytes;
         let stream = zstd::Encoder::new(out, COMPRESSION_LEVEL)?;
@@ -85,7 +85,7 @@ impl<W: Write> SnapshotEncoder<W> {
         io::copy(&mut io::Read::take(io::repeat(0), zeros), &mut out)?;
         out.write_all(&footer.encode())?;
         let Hashing { mut inner, hash, bytes } = out;
-        let sha256: [u8; 32] = hash.finalize().into();
+        let sha256: [u8; 32] = hash.finalize();
         inner.write_all(&sha256)?;
         inner.flush()?;
         let info = SnapshotInfo {

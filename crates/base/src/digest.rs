@@ -1,0 +1,64 @@
+//! SHA-256 of much data: programs, snapshots, files on their way. It is ring's, whose assembly is about
+//! twice as fast as `sha2` on processors that have no instructions for it.
+
+use std::io::{self, Read};
+
+use ring::digest::{Context, SHA256};
+
+/// Bytes that are read at once.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// A hash that is being made.
+#[derive(Clone)]
+pub struct Sha256(Context);
+
+impl Default for Sha256 {
+    fn default() -> Self {
+        Self(Context::new(&SHA256))
+    }
+}
+
+impl Sha256 {
+    /// The hash of `bytes`.
+    pub fn digest(bytes: &[u8]) -> [u8; 32] {
+        let mut hash = Self::default();
+        hash.update(bytes);
+        hash.finalize()
+    }
+
+    /// The hash of all that `reader` gives.
+    pub fn of_all(mut reader: impl Read) -> io::Result<[u8; 32]> {
+        let (mut hash, mut chunk) = (Self::default(), vec![0; CHUNK_BYTES]);
+        loop {
+            let length = reader.read(&mut chunk)?;
+            let Some(bytes @ [_, ..]) = chunk.get(..length) else { return Ok(hash.finalize()) };
+            hash.update(bytes);
+        }
+    }
+
+    /// Takes in more.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// The hash of all that was taken in.
+    pub fn finalize(self) -> [u8; 32] {
+        let mut hash = [0; 32];
+        hash.copy_from_slice(self.0.finish().as_ref());
+        hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_sha_256_however_the_bytes_come() {
+        // FIPS 180-2, appendix B.3.
+        let expected = "cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
+        let million = vec![b'a'; 1_000_000];
+        assert_eq!(hex::encode(Sha256::digest(&million)), expected);
+        assert_eq!(hex::encode(Sha256::of_all(&million[..]).unwrap()), expected);
+    }
+}
