@@ -100,6 +100,28 @@ fn a_playbook_that_is_not_there_is_named() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("/nowhere/site.yml"));
 }
 
+#[test]
+fn hosts_outside_the_limit_are_in_hostvars() {
+    let lab = Lab::new("78.46", 0, 0);
+    let hosts =
+        "[web]\nhere\n[db]\ndb[1:3] url='{{ inventory_hostname }}:{{ hostvars.here.port }}'\n";
+    let play = r#"
+- hosts: web:nobody
+  connection: local
+  gather_facts: false
+  tasks:
+    - set_fact: {port: 5432}
+    - debug: {msg: "{{ hostvars.db2.url }} {{ hostvars.db3.group_names[0] }} {{ hostvars | join(',') }}"}
+    - add_host: {name: db3, groups: added}
+    - debug: {msg: "then {{ hostvars.db3.group_names[0] }} {{ hostvars.db4 is defined }}"}
+"#;
+    fs::write(lab.dir.path().join("hosts.ini"), hosts).unwrap();
+    fs::write(lab.dir.path().join("play.yml"), play).unwrap();
+    let said = lab.ok(["play", "play.yml", "-i", "hosts.ini", "--limit", "here"]);
+    assert!(said.contains("db2:5432 db db1,db2,db3,here"), "{said}");
+    assert!(said.contains("then added False"), "{said}");
+}
+
 /// In the place of `docker`: its container is a directory, once that is there.
 const DOCKER: &str = r#"#!/bin/sh
 [ "$1 $2 $3 $4" = "exec --interactive --user=app box" ] || exit 125

@@ -133,6 +133,11 @@ fn name_of_new(name: &str, facts: &Facts) -> String {
 
 /// A text or number that the inventory says of a host, if it is not empty.
 pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
+    // Most hosts have no such variable, and there may be many hosts.
+    let is_name = expression.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
+    if is_name && vars.get(expression).is_none() {
+        return None;
+    }
     let template = json!(format!("{{{{ {expression} }}}}"));
     match engine.evaluate(&template, vars).ok()?.value {
         Json::String(text) if !text.is_empty() => Some(text),

@@ -1,6 +1,5 @@
 //! What a play begins with: its hosts and its variables.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -26,40 +25,18 @@ pub(super) const LOCAL: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
 
 /// The hosts of `pattern`. In a playbook of one's own a group that is not there has no hosts, and
 /// `localhost` is there always.
-pub(super) fn select(
-    fleet: &Fleet,
+pub(super) fn select<'a>(
+    fleet: &'a Fleet,
     pattern: &str,
     ones_own: bool,
-    mut ignored: impl FnMut(String),
-) -> Result<Vec<String>, PatternError> {
-    if !ones_own {
-        return fleet.select(pattern);
-    }
-    let parts = pattern.split([',', ':']).map(str::trim);
+) -> Result<Vec<&'a str>, PatternError> {
+    let mut hosts = fleet.select_among(pattern, ones_own)?;
     let listed = |name: &str| fleet.hosts.iter().any(|host| host.name == name);
     let is_local = |part: &str| LOCAL.contains(&part) && !listed(part);
-    let local = pattern == "::1" || parts.clone().any(is_local);
-    let mut fleet = Cow::Borrowed(fleet);
-    if local {
-        let names = LOCAL.iter().map(|name| ((*name).to_owned(), Vec::new()));
-        fleet.to_mut().groups.extend(names);
+    if ones_own && (pattern == "::1" || pattern.split([',', ':']).map(str::trim).any(is_local)) {
+        hosts.push(LOCALHOST);
     }
-    // Each round knows one more part; there are not more rounds than parts.
-    for _ in 0..=parts.count() {
-        match fleet.select(pattern) {
-            Err(PatternError::NoMatch { part, .. }) if !fleet.groups.contains_key(&part) => {
-                ignored(format!("no host or group matches `{part}`"));
-                fleet.to_mut().groups.insert(part, Vec::new());
-            }
-            Err(PatternError::NoMatch { .. }) => break,
-            Err(other) => return Err(other),
-            Ok(mut hosts) => {
-                hosts.extend(local.then(|| LOCALHOST.to_owned()));
-                return Ok(hosts);
-            }
-        }
-    }
-    Ok(Vec::new())
+    Ok(hosts)
 }
 
 impl Run<'_> {
@@ -84,12 +61,13 @@ impl Run<'_> {
             };
         }
         let ones_own = self.context.library.is_ones_own();
-        let names = select(&self.fleet, &pattern, ones_own, |_| {});
+        let names = select(&self.fleet, &pattern, ones_own);
         let names = names.map_err(|error| bad(error.to_string()))?;
-        let inside = |name: &String| {
-            self.limit.contains(name) || (name == LOCALHOST && self.context.options.limit.is_none())
+        let inside = |name: &&str| {
+            self.limit.contains(*name)
+                || (*name == LOCALHOST && self.context.options.limit.is_none())
         };
-        Ok(names.into_iter().filter(inside).collect())
+        Ok(names.into_iter().filter(inside).map(str::to_owned).collect())
     }
 
     /// Variables of a play on the hosts at `places`.

@@ -41,7 +41,7 @@ fn may_be_certified(name: &str) -> bool {
 }
 
 /// What is known of the cluster.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ClusterState {
     pub(super) places: BTreeMap<String, Place>,
     /// Decided once, from what was there when the run began.
@@ -266,13 +266,13 @@ impl ClusterState {
     /// Notes where the inventory says that servers and load balancers are.
     fn say(&mut self, engine: &Engine, hosts: &[FleetHost]) {
         for host in hosts {
-            let address = said_address(engine, &host.name, &host.vars);
+            let address = || said_address(engine, &host.name, &host.vars);
             match host.role {
                 Some(Role::Server) => {
                     let port = server_port(engine, &host.vars);
-                    self.said.insert(host.name.clone(), (address, port));
+                    self.said.insert(host.name.clone(), (address(), port));
                 }
-                Some(Role::LoadBalancer) => self.balancers.push((host.name.clone(), address)),
+                Some(Role::LoadBalancer) => self.balancers.push((host.name.clone(), address())),
                 _ => {}
             }
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::cluster::layout::{Distribution, Role};
-use crate::inventory::{PatternError, select};
+use crate::inventory::{PatternError, select_among};
 use crate::secret::Secret;
 use crate::template::{Outside, Var, Vars};
 
@@ -72,15 +72,21 @@ impl FleetHost {
 }
 
 impl Fleet {
-    /// The hosts of `pattern`; see [`select`]. The product's own groups
+    /// The hosts of `pattern`; see [`crate::inventory::select`]. The product's own groups
     /// are there even when the inventory has none of their hosts.
     pub fn select(&self, pattern: &str) -> Result<Vec<String>, PatternError> {
+        Ok(self.select_among(pattern, false)?.into_iter().map(str::to_owned).collect())
+    }
+
+    /// The same without copies. Where `all_may_miss`, whatever is not there has no hosts.
+    pub(super) fn select_among(
+        &self,
+        pattern: &str,
+        all_may_miss: bool,
+    ) -> Result<Vec<&str>, PatternError> {
         let hosts: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
-        let mut groups = self.groups.clone();
-        for role in ["servers", "agents", "loadbalancers"] {
-            groups.entry(role.to_owned()).or_default();
-        }
-        select(pattern, &hosts, &groups)
+        let is_role = |part: &str| ["servers", "agents", "loadbalancers"].contains(&part);
+        select_among(pattern, &hosts, &self.groups, &|part| all_may_miss || is_role(part))
     }
 }
 

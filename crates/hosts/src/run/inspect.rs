@@ -35,7 +35,7 @@ pub fn inspect(
         works_here |= ones_own && Program::ahead(play).tasks().any(|step| brings_files(step));
         // A pattern with a template is known when the run begins.
         if !play.hosts.text.contains("{{")
-            && let Err(error) = select(fleet, &play.hosts.text, ones_own, |_| {})
+            && let Err(error) = select(fleet, &play.hosts.text, ones_own)
         {
             findings.push(play.hosts.mark.finding(error.to_string()));
         }

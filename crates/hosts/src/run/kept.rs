@@ -1,9 +1,9 @@
 //! The variables that hosts have by themselves. They are made once; after that only of hosts of which
-//! something else is known.
+//! something else is known. Those of hosts outside `--limit` are made when a template asks for them.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value as Json, json};
 
@@ -13,41 +13,36 @@ use super::host::HostRun;
 use crate::cluster::layout::Role;
 use crate::node::config::schema;
 use crate::playbook::Layer;
-use crate::template::{HostVars, Var, Vars};
+use crate::template::{HostVars, OtherHosts, Var, Vars};
 
-/// A value, and how often somebody may have changed it.
+/// A value that is copied when it is changed while somebody else holds it.
 #[derive(Debug, Default)]
-pub(super) struct Counted<T> {
-    value: T,
-    changes: u64,
-}
+pub(super) struct Held<T>(Arc<T>);
 
-impl<T> Counted<T> {
+impl<T> Held<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { value, changes: 0 }
+        Self(Arc::new(value))
     }
 }
 
-impl<T> Deref for Counted<T> {
+impl<T> Deref for Held<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.value
+        &self.0
     }
 }
 
-impl<T> DerefMut for Counted<T> {
+impl<T: Clone> DerefMut for Held<T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.changes += 1;
-        &mut self.value
+        Arc::make_mut(&mut self.0)
     }
 }
 
-/// The variables of all hosts, and what they were made from.
+/// The variables of the run's hosts, and what they were made from.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
-    /// Changes of fleet and cluster, and the number of hosts.
-    made_from: Option<(u64, u64, usize)>,
+    common: Option<Arc<Common>>,
     hosts: Vec<KeptHost>,
     all: Arc<HostVars>,
 }
@@ -62,21 +57,27 @@ struct KeptHost {
 }
 
 impl Kept {
-    /// The variables of all hosts as they are now.
+    /// The variables of the run's `hosts` as they are now, and who has those of all others.
     pub(super) fn now(
         &mut self,
-        fleet: &Counted<Fleet>,
+        fleet: &Held<Fleet>,
         hosts: &[HostRun],
-        cluster: &Counted<ClusterState>,
+        cluster: &Held<ClusterState>,
         ones_own: bool,
-    ) -> Arc<HostVars> {
-        let made_from = (fleet.changes, cluster.changes, hosts.len());
-        if self.made_from != Some(made_from) {
-            self.made_from = Some(made_from);
-            (self.hosts, self.all) = all(&Common::new(fleet, hosts, cluster, ones_own), hosts);
-            return Arc::clone(&self.all);
-        }
-        let mut common = None;
+    ) -> (Arc<HostVars>, Arc<dyn OtherHosts>) {
+        let holds = |common: &Arc<Common>| {
+            Arc::ptr_eq(&common.fleet, &fleet.0)
+                && Arc::ptr_eq(&common.cluster, &cluster.0)
+                && self.hosts.len() == hosts.len()
+        };
+        let common = self.common.take().filter(holds).unwrap_or_else(|| {
+            let common = Common::new(&fleet.0, hosts, &cluster.0, ones_own);
+            self.hosts = hosts.iter().map(|host| common.host(host)).collect();
+            let all = hosts.iter().zip(&self.hosts);
+            self.all =
+                Arc::new(all.map(|(host, kept)| (host.name().into(), kept.vars())).collect());
+            Arc::new(common)
+        });
         for (host, kept) in hosts.iter().zip(&mut self.hosts) {
             let same_found = match (&host.found, &kept.found) {
                 (Some(now), Some(then)) => Arc::ptr_eq(now, then),
@@ -88,14 +89,13 @@ impl Kept {
             if same_found {
                 kept.known = Arc::clone(&host.known);
             } else {
-                let common =
-                    common.get_or_insert_with(|| Common::new(fleet, hosts, cluster, ones_own));
                 *kept = common.host(host);
             }
             let all = Arc::make_mut(&mut self.all);
             all.insert(host.name().into(), kept.vars());
         }
-        Arc::clone(&self.all)
+        self.common = Some(Arc::clone(&common));
+        (Arc::clone(&self.all), common)
     }
 }
 
@@ -105,21 +105,14 @@ impl KeptHost {
     }
 }
 
-fn all(common: &Common<'_>, hosts: &[HostRun]) -> (Vec<KeptHost>, Arc<HostVars>) {
-    let kept: Vec<KeptHost> = hosts.iter().map(|host| common.host(host)).collect();
-    let inside: HashSet<&str> = hosts.iter().map(HostRun::name).collect();
-    // Hosts outside `--limit` are not looked at, but the inventory's words on them count.
-    let outside = common.fleet.hosts.iter().filter(|host| !inside.contains(host.name.as_str()));
-    let mut vars: HostVars =
-        outside.map(|host| (host.name.as_str().into(), common.vars(host, None))).collect();
-    vars.extend(hosts.iter().zip(&kept).map(|(host, kept)| (host.name().into(), kept.vars())));
-    (kept, Arc::new(vars))
-}
-
-/// What hosts have in common.
-struct Common<'a> {
-    fleet: &'a Fleet,
-    cluster: &'a ClusterState,
+/// What hosts have in common. Fleet and cluster are held here, so that a change puts them at another
+/// address.
+#[derive(Debug)]
+struct Common {
+    fleet: Arc<Fleet>,
+    /// Where each host stands in the fleet.
+    places: OnceLock<HashMap<String, usize>>,
+    cluster: Arc<ClusterState>,
     servers: Vec<String>,
     /// The playbook is the user's own: the product's names are not in its way.
     ones_own: bool,
@@ -128,15 +121,34 @@ struct Common<'a> {
     of_product: Arc<Layer>,
 }
 
-impl<'a> Common<'a> {
-    fn new(fleet: &'a Fleet, hosts: &[HostRun], cluster: &'a ClusterState, ones_own: bool) -> Self {
+/// Hosts outside `--limit` are not looked at, but the inventory's words on them count.
+impl OtherHosts for Common {
+    fn names(&self) -> Vec<&str> {
+        self.fleet.hosts.iter().map(|host| host.name.as_str()).collect()
+    }
+
+    fn vars(&self, name: &str) -> Option<Vars> {
+        let all = || self.fleet.hosts.iter().map(|host| host.name.clone()).zip(0..).collect();
+        let host = self.fleet.hosts.get(*self.places.get_or_init(all).get(name)?)?;
+        Some(self.vars_of(host, None))
+    }
+}
+
+impl Common {
+    fn new(
+        fleet: &Arc<Fleet>,
+        hosts: &[HostRun],
+        cluster: &Arc<ClusterState>,
+        ones_own: bool,
+    ) -> Self {
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server));
         let plain = |name: &str, value: Json| (name.to_owned(), Var::Plain(value));
         let settings: Vec<String> =
             schema::server_keys().flat_map(|key| [key.to_owned(), format!("{key}+")]).collect();
         Self {
-            fleet,
-            cluster,
+            fleet: Arc::clone(fleet),
+            places: OnceLock::new(),
+            cluster: Arc::clone(cluster),
             servers: servers.map(|host| host.name().to_owned()).collect(),
             ones_own,
             groups: Arc::new(Layer::from([plain("groups", json!(fleet.groups))])),
@@ -152,12 +164,12 @@ impl<'a> Common<'a> {
         KeptHost {
             found: host.found.clone(),
             known: Arc::clone(&host.known),
-            own: self.vars(&host.fleet, host.found.as_ref()),
+            own: self.vars_of(&host.fleet, host.found.as_ref()),
         }
     }
 
     /// The variables of `host`, of which its facts are `found`.
-    fn vars(&self, host: &FleetHost, found: Option<&Arc<Layer>>) -> Vars {
+    fn vars_of(&self, host: &FleetHost, found: Option<&Arc<Layer>>) -> Vars {
         // Where there is no cluster, a playbook's own words may be called like what the product says of one.
         let has_cluster = !self.ones_own || !self.servers.is_empty();
         let role = host.role.map(|role| ("role".to_owned(), Var::Plain(json!(role))));

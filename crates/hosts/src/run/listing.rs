@@ -55,8 +55,9 @@ pub fn list(
         // A pattern that needs what hosts say selects none yet.
         let pattern = engine.render(&play.hosts.text, &vars);
         let pattern = pattern.map_or_else(|_| play.hosts.text.clone(), |rendered| rendered.text);
-        let mut hosts = select(fleet, &pattern, true, |_| {}).unwrap_or_default();
-        hosts.retain(|host| limit.is_none() || left.contains(host));
+        let hosts = select(fleet, &pattern, true).unwrap_or_default().into_iter();
+        let hosts = hosts.filter(|host| limit.is_none() || left.contains(*host));
+        let hosts = hosts.map(str::to_owned).collect();
         let program = Program::of(play);
         let tasks = program.tasks().filter(|step| options.is_wanted(&step.inherited.tags));
         let tasks = tasks.map(|step| ListedTask {

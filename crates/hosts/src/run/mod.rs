@@ -84,7 +84,7 @@ use cluster::ClusterState;
 use context::{Context, Sinks};
 use event::{Event, EventSink};
 use host::HostRun;
-use kept::{Counted, Kept};
+use kept::{Held, Kept};
 use lock::Lock;
 
 pub use address::{Place, said, said_address, said_vip};
@@ -147,9 +147,9 @@ pub struct Job<'a> {
 /// A run while it goes on.
 struct Run<'a> {
     context: Rc<Context<'a>>,
-    fleet: Counted<Fleet>,
+    fleet: Held<Fleet>,
     hosts: Vec<HostRun>,
-    cluster: Counted<ClusterState>,
+    cluster: Held<ClusterState>,
     /// Variables of hosts.
     kept: RefCell<Kept>,
     lock: Lock,
@@ -289,9 +289,9 @@ impl<'a> Run<'a> {
                 purpose,
                 sinks: Mutex::new(Sinks { report: sink, journal: job.journal }),
             }),
-            fleet: Counted::new(fleet),
+            fleet: Held::new(fleet),
             hosts,
-            cluster: Counted::new(cluster),
+            cluster: Held::new(cluster),
             kept: RefCell::default(),
             lock: Lock::default(),
             limit,

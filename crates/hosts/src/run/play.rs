@@ -275,8 +275,10 @@ impl Run<'_> {
     pub(super) fn scope<'v>(&self, vars: &'v PlayVars) -> Scope<'v> {
         let ones_own = self.context.library.is_ones_own();
         let mut kept = self.kept.borrow_mut();
+        let (hosts, others) = kept.now(&self.fleet, &self.hosts, &self.cluster, ones_own);
         Scope {
-            hosts: kept.now(&self.fleet, &self.hosts, &self.cluster, ones_own),
+            hosts,
+            others,
             play: vars,
             run: Arc::clone(&self.own_vars),
             extra: Arc::clone(&self.fleet.extra),

@@ -11,7 +11,7 @@ use serde_json::{Map, json};
 use super::cluster::ClusterState;
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
-use super::kept::{Counted, Kept};
+use super::kept::{Held, Kept};
 use super::library::Library;
 use super::mask::Masker;
 use super::vars::{PlayVars, Scope};
@@ -64,9 +64,11 @@ pub fn preview(fleet: &Fleet, library: &Library, wish: Wish<'_>) -> Result<Previ
     let host = hosts.iter().find(|host| host.name() == wish.host);
     let host = host.ok_or_else(|| bad(format!("{} is not in the inventory", wish.host)))?;
     let run = BTreeMap::from([("run".to_owned(), Var::Plain(json!({ "stamp": "0" })))]);
-    let (fleet, cluster) = (Counted::new(fleet.clone()), Counted::new(cluster));
+    let (fleet, cluster) = (Held::new(fleet.clone()), Held::new(cluster));
+    let (all, others) = Kept::default().now(&fleet, &hosts, &cluster, false);
     let scope = Scope {
-        hosts: Kept::default().now(&fleet, &hosts, &cluster, false),
+        hosts: all,
+        others,
         play: &PlayVars::default(),
         run: Arc::new(run),
         extra: Arc::clone(&fleet.extra),

@@ -8,11 +8,12 @@ use serde_json::{Map, Value as Json, json};
 use super::host::HostRun;
 use crate::playbook::program::TaskStep;
 use crate::playbook::{Layer, layer};
-use crate::template::{HostVars, Var, Vars};
+use crate::template::{HostVars, OtherHosts, Var, Vars};
 
 /// What all hosts of a moment share.
 pub(super) struct Scope<'a> {
     pub(super) hosts: Arc<HostVars>,
+    pub(super) others: Arc<dyn OtherHosts>,
     pub(super) play: &'a PlayVars,
     pub(super) run: Arc<Layer>,
     pub(super) extra: Arc<Layer>,
@@ -130,7 +131,7 @@ impl Scope<'_> {
         for layer in [&play.names, &play.hosts_named].into_iter().chain(of_play) {
             vars.push(Arc::clone(layer));
         }
-        vars.with_hosts(Arc::clone(&self.hosts))
+        vars.with_hosts(Arc::clone(&self.hosts)).with_others(Some(Arc::clone(&self.others)))
     }
 }
 

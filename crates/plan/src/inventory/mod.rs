@@ -34,7 +34,7 @@ pub use connection::{
 pub use extra::{ExtraVars, is_secret_name, secret_variable, variable};
 pub use load::{Request, vars_text};
 pub use model::{Host, Inventory};
-pub use pattern::{PatternError, select};
+pub use pattern::{PatternError, select, select_among};
 pub use resolve::Need;
 pub use source::{Source, Sources, VarsFiles};
 

@@ -1,7 +1,7 @@
 //! Patterns of hosts, for `--limit` and a play's `hosts`: `a:b`, `a,b`, `!a`, `&a`, globs, `~regex`,
 //! `group[0]`, `group[0:2]`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use regex::{Regex, RegexBuilder};
 
@@ -47,34 +47,50 @@ pub fn select(
     hosts: &[&str],
     groups: &BTreeMap<String, Vec<String>>,
 ) -> Result<Vec<String>, PatternError> {
-    let names = Names { hosts, groups };
-    let parts = split(pattern);
-    let mut chosen: Vec<&str> = Vec::new();
-    if !parts.is_empty() && parts.iter().all(|part| part.starts_with(['!', '&'])) {
-        chosen.extend(hosts);
-    }
-    let mut seen: BTreeSet<&str> = BTreeSet::new();
-    for part in parts.iter().filter(|part| !part.starts_with(['!', '&'])) {
-        chosen.extend(names.matching(part)?.into_iter().filter(|name| seen.insert(name)));
-    }
-    for part in parts.iter().filter_map(|part| part.strip_prefix('&')) {
-        let other: BTreeSet<&str> = names.matching(part)?.into_iter().collect();
-        chosen.retain(|name| other.contains(name));
-    }
-    for part in parts.iter().filter_map(|part| part.strip_prefix('!')) {
-        let other: BTreeSet<&str> = names.matching(part)?.into_iter().collect();
-        chosen.retain(|name| !other.contains(name));
-    }
+    let chosen = select_among(pattern, hosts, groups, &|_| false)?;
     Ok(chosen.into_iter().map(str::to_owned).collect())
 }
 
-/// All hosts, in order, and the groups.
-struct Names<'a> {
-    hosts: &'a [&'a str],
+/// As [`select`], without copies. A part that names nothing has no hosts if it `may_miss`.
+pub fn select_among<'a>(
+    pattern: &str,
+    hosts: &[&'a str],
     groups: &'a BTreeMap<String, Vec<String>>,
+    may_miss: &dyn Fn(&str) -> bool,
+) -> Result<Vec<&'a str>, PatternError> {
+    let names = Names { hosts, groups, may_miss };
+    let parts = split(pattern);
+    let added = parts.iter().filter(|part| !part.starts_with(['!', '&']));
+    let added = added.map(|part| names.matching(part)).collect::<Result<Vec<_>, _>>()?;
+    let mut chosen =
+        if added.is_empty() && !parts.is_empty() { hosts.to_vec() } else { each_once(added) };
+    for (sign, wanted) in [('&', true), ('!', false)] {
+        for part in parts.iter().filter_map(|part| part.strip_prefix(sign)) {
+            let other: HashSet<&str> = names.matching(part)?.into_iter().collect();
+            chosen.retain(|name| other.contains(name) == wanted);
+        }
+    }
+    Ok(chosen)
 }
 
-impl<'a> Names<'a> {
+/// The names of all `lists`, where they first come. No list has a name twice.
+fn each_once(mut lists: Vec<Vec<&str>>) -> Vec<&str> {
+    lists.retain(|list| !list.is_empty());
+    if lists.len() <= 1 {
+        return lists.pop().unwrap_or_default();
+    }
+    let mut seen = HashSet::new();
+    lists.into_iter().flatten().filter(|name| seen.insert(*name)).collect()
+}
+
+/// All hosts, in order, and the groups.
+struct Names<'a, 'b> {
+    hosts: &'b [&'a str],
+    groups: &'a BTreeMap<String, Vec<String>>,
+    may_miss: &'b dyn Fn(&str) -> bool,
+}
+
+impl<'a> Names<'a, '_> {
     fn matching(&self, part: &str) -> Result<Vec<&'a str>, PatternError> {
         let syntax =
             |why: &str| PatternError::Syntax { part: part.to_owned(), why: why.to_owned() };
@@ -108,17 +124,17 @@ impl<'a> Names<'a> {
         if is_wanted("all") {
             return Ok(self.hosts.to_vec());
         }
-        let groups: Vec<_> = self.groups.iter().filter(|(name, _)| is_wanted(name)).collect();
-        let mut seen: BTreeSet<&str> = BTreeSet::new();
-        let members = groups.iter().flat_map(|(_, hosts)| hosts.iter().map(String::as_str));
-        let named = self.hosts.iter().copied().filter(|name| is_wanted(name));
-        let found: Vec<&str> = members.chain(named).filter(|name| seen.insert(name)).collect();
-        if found.is_empty() && groups.is_empty() {
+        let groups = self.groups.iter().filter(|(name, _)| is_wanted(name));
+        let mut found: Vec<Vec<&str>> =
+            groups.map(|(_, hosts)| hosts.iter().map(String::as_str).collect()).collect();
+        let named: Vec<&str> = self.hosts.iter().copied().filter(|name| is_wanted(name)).collect();
+        if found.is_empty() && named.is_empty() && !(self.may_miss)(part) {
             let known = self.hosts.iter().copied().chain(self.groups.keys().map(String::as_str));
             let near = did_you_mean(part, known).map(str::to_owned);
             return Err(PatternError::NoMatch { part: part.to_owned(), near });
         }
-        Ok(found)
+        found.push(named);
+        Ok(each_once(found))
     }
 }
 

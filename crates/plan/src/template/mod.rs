@@ -41,7 +41,7 @@ pub use file::TemplateFile;
 pub use header::Syntax;
 pub use outside::{Entry, Outside, Plugin, Request};
 pub use python::{json_text, plain_text};
-pub use vars::{HostVars, Var, Vars};
+pub use vars::{HostVars, OtherHosts, Var, Vars};
 
 #[cfg(test)]
 mod ansible_tests;

@@ -14,7 +14,7 @@ use super::engine::{evaluate_json, is_template};
 use super::error::{ErrorKind, TemplateError};
 use super::json::from_json;
 use super::outside::Outside;
-use super::vars::{HostVars, Var, Vars};
+use super::vars::{Var, Vars};
 
 /// Most variables that may be in the middle of being rendered for each other.
 const NESTING_MAX: usize = 24;
@@ -162,8 +162,7 @@ impl Scope {
                 format!("`{name}` is not known yet"),
             ))),
             (None, "hostvars") => {
-                let hosts = Arc::clone(self.vars.hosts()?);
-                Some(Value::from_object(Hosts { hosts, scope: self.clone() }))
+                self.vars.hosts().map(|_| Value::from_object(Hosts(self.clone())))
             }
             (None, "vars") => Some(Value::from_object(self.clone())),
             (None, _) => None,
@@ -310,33 +309,23 @@ impl Object for Scope {
 }
 
 /// `hostvars`: each host's variables, rendered in that host's own scope.
-struct Hosts {
-    hosts: Arc<HostVars>,
-    scope: Scope,
-}
+struct Hosts(Scope);
 
 /// Names only: values may be secret.
 impl std::fmt::Debug for Hosts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.hosts.keys()).finish()
+        f.debug_set().entries(self.0.vars.host_names()).finish()
     }
 }
 
 impl Object for Hosts {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let vars = self.hosts.get(key.as_str()?)?.clone().with_hosts(Arc::clone(&self.hosts));
-        let vars = match vars.outside() {
-            Some(_) => vars,
-            None => vars.with_outside(self.scope.vars.outside().cloned()),
-        };
-        Some(Value::from_object(Scope {
-            env: Arc::clone(&self.scope.env),
-            vars,
-            run: Arc::clone(&self.scope.run),
-        }))
+        let Scope { env, vars, run } = &self.0;
+        let vars = vars.of_host(key.as_str()?)?;
+        Some(Value::from_object(Scope { env: Arc::clone(env), vars, run: Arc::clone(run) }))
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
-        Enumerator::Values(self.hosts.keys().map(Value::from).collect())
+        Enumerator::Values(self.0.vars.host_names().into_iter().map(Value::from).collect())
     }
 }

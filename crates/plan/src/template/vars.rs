@@ -1,6 +1,6 @@
 //! Variables in layers, and what each of them is allowed to become.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value as Json;
@@ -58,12 +58,22 @@ impl std::fmt::Debug for Var {
 /// The variables of all hosts, for `hostvars`.
 pub type HostVars = BTreeMap<Arc<str>, Vars>;
 
+/// More hosts for `hostvars`, whose variables are made only when a template asks for them.
+pub trait OtherHosts: std::fmt::Debug + Send + Sync {
+    /// Their names.
+    fn names(&self) -> Vec<&str>;
+
+    /// The variables of one.
+    fn vars(&self, name: &str) -> Option<Vars>;
+}
+
 /// The variables of one host or task: layers, of which a later one wins. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Vars {
     host: Option<Arc<str>>,
     layers: Vec<Arc<BTreeMap<String, Var>>>,
     hosts: Option<Arc<HostVars>>,
+    others: Option<Arc<dyn OtherHosts>>,
     outside: Option<Arc<dyn Outside>>,
 }
 
@@ -92,6 +102,26 @@ impl Vars {
     /// The hosts behind `hostvars`.
     pub fn hosts(&self) -> Option<&Arc<HostVars>> {
         self.hosts.as_ref()
+    }
+
+    /// Gives `hostvars` those of `others` that it does not have.
+    pub fn with_others(mut self, others: Option<Arc<dyn OtherHosts>>) -> Self {
+        self.others = others;
+        self
+    }
+
+    /// The variables of the host `name` in `hostvars`, with the same `hostvars` as these.
+    pub(super) fn of_host(&self, name: &str) -> Option<Self> {
+        let known = self.hosts.as_ref()?.get(name).cloned();
+        let vars = known.or_else(|| self.others.as_ref()?.vars(name))?;
+        let outside = vars.outside.or_else(|| self.outside.clone());
+        Some(Self { hosts: self.hosts.clone(), others: self.others.clone(), outside, ..vars })
+    }
+
+    /// The names in `hostvars`, sorted.
+    pub(super) fn host_names(&self) -> BTreeSet<&str> {
+        let known = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(AsRef::as_ref);
+        known.chain(self.others.iter().flat_map(|others| others.names())).collect()
     }
 
     /// Lets templates ask the machine that renders them.
