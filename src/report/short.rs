@@ -19,6 +19,9 @@ const ROOM_MIN: usize = 20;
 /// Most hosts that are named in a line.
 const NAMED_MAX: usize = 5;
 
+/// Most hosts that have a line of the recap each. Of more, those that went well alike share one.
+const RECAP_MAX: usize = 10;
+
 /// A step of the playbook, on the hosts of a batch.
 #[derive(Clone, Debug, Default)]
 struct Step {
@@ -204,14 +207,15 @@ impl Short {
     }
 
     fn recap(&self, hosts: &[HostRecap], elapsed_ms: u64) -> Vec<String> {
-        let width = hosts.iter().map(|host| host.host.chars().count()).max().unwrap_or(0);
+        let rows = rows(hosts);
+        let width = rows.iter().map(|row| row.host.chars().count()).max().unwrap_or(0);
         // Columns of which all hosts have none are left out.
         let is_shown = |(name, count): &&Count| {
             ["ok", "changed"].contains(name) || hosts.iter().any(|host| count(host) > 0)
         };
         let columns: Vec<&Count> = COUNTS.iter().filter(is_shown).collect();
         let mut lines = vec![String::new()];
-        for host in hosts {
+        for host in &rows {
             let name = text::recap_name(host, width, self.detail.style);
             lines.push(format!("{name} : {}", text::counts(host, &columns)));
         }
@@ -228,6 +232,24 @@ impl Short {
         lines.push(format!("{ended}, {}.{} s", elapsed_ms / 1000, elapsed_ms % 1000 / 100));
         lines
     }
+}
+
+/// The lines of a recap. Each host that failed has its own.
+fn rows(hosts: &[HostRecap]) -> Vec<HostRecap> {
+    let counts = |host: &HostRecap| COUNTS.map(|(_, count)| count(host));
+    let mut rows: Vec<(&HostRecap, usize)> = Vec::new();
+    for host in hosts {
+        let shares = hosts.len() > RECAP_MAX && host.failed + host.unreachable == 0;
+        match rows.iter_mut().find(|(first, _)| shares && counts(first) == counts(host)) {
+            Some((_, more)) => *more += 1,
+            None => rows.push((host, 0)),
+        }
+    }
+    let row = |(first, more): (&HostRecap, usize)| match more {
+        0 => first.clone(),
+        _ => HostRecap { host: format!("{} and {more} more", first.host), ..first.clone() },
+    };
+    rows.into_iter().map(row).collect()
 }
 
 /// The step that a result is of, with the loop's item.

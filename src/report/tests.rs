@@ -156,6 +156,29 @@ fn what_was_done_is_a_line_for_each_batch() {
 }
 
 #[test]
+fn of_many_hosts_those_that_went_well_alike_share_a_line_of_the_recap() {
+    let host = |number: u32| HostRecap {
+        host: format!("agent{number}"),
+        ok: 9,
+        changed: u32::from(number == 7),
+        unreachable: u32::from(number > 248),
+        ..HostRecap::default()
+    };
+    let recap = Event::Recap { hosts: (1..=250).map(host).collect(), elapsed_ms: 0 };
+    assert_eq!(
+        Short::new(Detail::default(), None).event(&recap, Duration::ZERO),
+        [
+            "",
+            "agent1 and 246 more : ok=9    changed=0    unreachable=0",
+            "agent7              : ok=9    changed=1    unreachable=0",
+            "agent249            : ok=9    changed=0    unreachable=1",
+            "agent250            : ok=9    changed=0    unreachable=1",
+            "changed 1 of 250 hosts, failed on 2, 0.0 s",
+        ]
+    );
+}
+
+#[test]
 fn colours_only_when_asked() {
     assert!(!shown(Detail::default()).contains('\u{1b}'));
     let coloured = shown(Detail { style: Style { colour: true }, ..Detail::default() });
