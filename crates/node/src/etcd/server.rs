@@ -158,6 +158,7 @@ impl Server {
 
     /// Hands leadership over, ends what is under way and leaves everything on disk.
     pub async fn stop(self) {
+        self.consensus.resign().await;
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;

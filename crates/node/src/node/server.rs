@@ -191,10 +191,7 @@ impl Server {
 
     /// Hands leadership over, ends what is under way and leaves everything on disk.
     pub async fn stop(self) {
-        let hands_over = self.context.consensus.status().borrow().can_hand_over();
-        if hands_over && let Err(error) = self.context.consensus.transfer_leader(None).await {
-            tracing::info!(%error, "leadership was not handed over");
-        }
+        self.context.consensus.resign().await;
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;

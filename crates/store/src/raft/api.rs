@@ -193,7 +193,13 @@ pub trait Consensus: Send + Sync + 'static {
     /// Writes a snapshot file now and lets the log be purged up to it; waits until it is on disk.
     fn snapshot_now(&self) -> BoxFuture<'_, Result<(), ConsensusError>>;
 
-    /// Hands leadership over if this member leads, then stops: nothing is accepted any more and
+    /// Hands leadership over before a stop, if this member leads. It is tried once: a second call returns at
+    /// once.
+    fn resign(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    /// [Resigns](Self::resign), then stops: nothing is accepted any more and
     /// everything that was acknowledged is on disk.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }

@@ -58,6 +58,8 @@ pub struct RaftNode {
     shared: Arc<Shared>,
     addresses: Vec<SocketAddr>,
     checkpoint: CheckpointHandle,
+    /// It has tried to hand over before its stop.
+    resigned: AtomicBool,
     tasks: parking_lot::Mutex<Vec<AbortOnDropHandle<()>>>,
 }
 
@@ -175,7 +177,8 @@ impl RaftNode {
         if let Some(keeper) = keeper {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(keeper.run())));
         }
-        Ok(Self { shared, addresses, checkpoint, tasks: parking_lot::Mutex::new(tasks) })
+        let (resigned, tasks) = (AtomicBool::new(false), parking_lot::Mutex::new(tasks));
+        Ok(Self { shared, addresses, checkpoint, resigned, tasks })
     }
 
     /// Makes this member the only voter of a new cluster. Does nothing on a member that has a log
@@ -246,10 +249,7 @@ impl RaftNode {
 
     async fn stop(&self) {
         let shared = &self.shared;
-        let hands_over = shared.status.borrow().can_hand_over();
-        if hands_over && let Err(error) = shared.transfer(None).await {
-            tracing::info!(%error, "leadership was not handed over");
-        }
+        self.resign().await;
         shared.closing.store(true, Ordering::Relaxed);
         // First those who watch: a member that is told to stop has not failed.
         self.tasks.lock().clear();
@@ -440,6 +440,18 @@ impl Consensus for RaftNode {
 
     fn snapshot_now(&self) -> BoxFuture<'_, Result<(), ConsensusError>> {
         Box::pin(self.snapshot())
+    }
+
+    fn resign(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let leads = self.shared.status.borrow().can_hand_over();
+            if leads
+                && !self.resigned.swap(true, Ordering::Relaxed)
+                && let Err(error) = self.shared.transfer(None).await
+            {
+                tracing::info!(%error, "leadership was not handed over");
+            }
+        })
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
