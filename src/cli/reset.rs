@@ -42,7 +42,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         inventory.hosts.iter().filter(is_node).all(|node| chosen.contains(&node.name))
     });
     let purpose = Purpose::Reset { whole };
-    let finished = playbook::run(&args.run, "reset.yml", purpose).await?;
+    let finished = playbook::run_on(&args.run, inventory, &mut None, "reset.yml", purpose).await?;
     playbook::ended(&finished.summary, args.run.check)?;
     let now = "The hosts are as they were before. To begin anew:";
     playbook::next(&args.run, now, "up")
