@@ -1,5 +1,11 @@
 # A release of K3s, downloaded by the host and verified, beside the binary that runs.
 
+# A check downloads nothing.
+- name: Is the release there already
+  stat:
+    path: "{{ layout.binary }}-{{ k3s_source.version }}"
+    get_checksum: false
+  register: release
 - name: Download
   shell:
     cmd: |
@@ -22,4 +28,3 @@
       mv "$part" '{{ layout.binary }}-{{ k3s_source.version }}'
     creates: "{{ layout.binary }}-{{ k3s_source.version }}"
     timeout: 1800
-  register: download

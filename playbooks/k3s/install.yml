@@ -38,8 +38,13 @@
         dest: "{{ layout.binary }}"
         mode: "0755"
       notify: restart the node
-      # A check downloads nothing.
-      when: not (ansible_check_mode and download.changed)
+      when: release.stat.exists or not ansible_check_mode
+    - name: Put it in place
+      debug:
+        msg: what a run downloads
+      changed_when: true
+      notify: restart the node
+      when: ansible_check_mode and not release.stat.exists
 
 - name: Directory of images
   file:

@@ -24,21 +24,23 @@
     mode: "0755"
   check_mode: true
   register: given
-  # A check downloads nothing.
-  when: k3s_source.url | length > 0 and not (ansible_check_mode and download.changed)
+  when: k3s_source.url | length > 0 and (release.stat.exists or not ansible_check_mode)
+- name: Is there something to do
+  set_fact:
+    k3s_upgrades: "{{ own.changed or given.changed or under_way.stat.exists or (k3s_source.url | length > 0 and given is skipped) }}"
 - name: The others can do without it
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 120
-  when: role == 'server' and (own.changed or given.changed or under_way.stat.exists)
+  when: role == 'server' and k3s_upgrades
 - name: Another leads
   member:
     state: follower
     node: "{{ inventory_hostname }}"
-  when: role == 'server' and (own.changed or given.changed or under_way.stat.exists)
+  when: role == 'server' and k3s_upgrades
 - name: Upgrade
-  when: own.changed or given.changed or under_way.stat.exists
+  when: k3s_upgrades
   block:
     - name: Move its work elsewhere
       command:

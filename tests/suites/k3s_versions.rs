@@ -4,6 +4,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use sha2::{Digest as _, Sha256};
+
 use crate::support::k3s::{FAKE, lab, state};
 use crate::support::{Lab, shown};
 
@@ -117,4 +119,44 @@ fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
         "{said}"
     );
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&newer).unwrap());
+}
+
+/// In the place of `curl -fsSL -o FILE URL`: the mirror is the directory beside it.
+const CURL: &str = "#!/bin/sh\nexec cp \"${0%/*}/mirror/${4#https://mirror.invalid/}\" \"$3\"\n";
+
+#[test]
+fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
+    let vars = "    k3s_download: hosts\n    k3s_artifact_url: https://mirror.invalid\n";
+    let Some(lab) = lab("111.3", 1, 0, vars) else { return };
+    lab.replace_in_inventory(&format!("k3s_binary: {FAKE}"), &format!("k3s_version: {VERSION}"));
+    let (curl, newer) = (lab.dir.path().join("curl"), "v1.36.4+k3s1");
+    std::fs::write(&curl, CURL).unwrap();
+    std::fs::set_permissions(&curl, std::fs::Permissions::from_mode(0o755)).unwrap();
+    for version in [VERSION, newer] {
+        let folder = lab.dir.path().join("mirror").join(version.replace('+', "%2B"));
+        for (file, machine) in [("k3s", "amd64"), ("k3s-arm64", "arm64")] {
+            let bytes = std::fs::read(release(&folder.join(file), version, false)).unwrap();
+            let sums = format!("{}  {file}\n", hex::encode(Sha256::digest(bytes)));
+            std::fs::write(folder.join(format!("sha256sum-{machine}.txt")), sums).unwrap();
+        }
+    }
+    let path = format!("{}:/usr/bin:/bin", lab.dir.path().display());
+    let run = |verb, more: &[&str], code| {
+        let output = lab.command(lab.args(verb, more)).env("PATH", &path).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
+        shown(&output)
+    };
+    run("up", &[], 0);
+    run("upgrade", &["--check"], 0);
+    let named = format!("k3s_version={newer}");
+    for verb in ["up", "upgrade"] {
+        let said = run(verb, &["--check", "-e", &named], 7);
+        assert!(said.contains("Download") && said.contains("Restart"), "{said}");
+    }
+    assert_eq!(versions(&lab), [VERSION]);
+    run("upgrade", &["--to", newer], 0);
+    assert_eq!(versions(&lab), [newer]);
+    run("reset", &[], 0);
+    let left = std::fs::read_dir(lab.host_dir("server1").join("usr/local/bin"));
+    assert_eq!(left.into_iter().flatten().count(), 0, "downloads go with K3s");
 }
