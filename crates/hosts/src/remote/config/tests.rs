@@ -182,6 +182,12 @@ Match all
     let exec = "Match host a exec true\n  Port 1\nHost b\n  Port 2\n";
     assert!(ask(exec, "a").unwrap_err().ends_with("config:1: Match exec is not supported"));
     assert_eq!(ok(exec, "b").port, 2);
+    for condition in ["command", "version", "localnetwork"] {
+        let refused = ask(&format!("Match {condition} x\n  Port 1\n"), "a").unwrap_err();
+        assert!(refused.ends_with(&format!("Match {condition} is not supported")), "{refused}");
+    }
+    let tagged = "Host a\n  Tag lab\nMatch tagged lab sessiontype exec\n  Port 4\n";
+    assert_eq!((ok(tagged, "a").port, ok(tagged, "b").port), (4, 22));
 }
 
 #[test]

@@ -21,7 +21,7 @@ async fn status_tells_how_the_member_stands() {
     fixture.put("a", "1").await;
     let mut maintenance = fixture.client.maintenance.clone();
     let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
-    assert_eq!(status.version, "3.6.14");
+    assert_eq!((&*status.version, &*status.storage_version), ("3.6.14", "3.6.0"));
     assert_eq!((status.leader, status.raft_term, status.raft_applied_index), (1, 3, 2));
     assert_eq!((status.db_size, status.is_learner), (4096, false));
     assert!(status.errors.is_empty() && status.db_size_in_use > 0);
