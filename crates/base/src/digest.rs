@@ -1,5 +1,5 @@
-//! SHA-256 of much data: programs, snapshots, files on their way. It is ring's, whose assembly is about
-//! twice as fast as `sha2` on processors that have no instructions for it.
+//! SHA-256 of much data: programs, snapshots, files on their way. It is ring's, whose assembly is
+//! faster than `sha2` on processors that have no instructions for it.
 
 use std::io::{self, Read};
 

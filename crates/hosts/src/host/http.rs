@@ -306,7 +306,7 @@ async fn download(
         backup: save.backup && before.is_some(),
         validate: Vec::new(),
     };
-    files::put(put, &mut None).await.map(drop)
+    files::put(put, &mut None, &files::Hashes::default()).await.map(drop)
 }
 
 /// What the server calls the file, else the end of its address.

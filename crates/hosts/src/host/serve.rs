@@ -39,9 +39,7 @@ impl Host {
     pub fn detect(sha256: Option<String>) -> Self {
         let lab_root = std::env::var_os(crate::lab::ROOT_VARIABLE).map(PathBuf::from);
         let manager = Manager::detect(lab_root.as_deref());
-        // An executor that was verified was pushed: its directory is ours, and goes with it.
-        let pushed = sha256.as_ref().and_then(|_| std::env::current_exe().ok());
-        let hashes = files::Hashes::kept_in(pushed.and_then(|path| Some(path.parent()?.into())));
+        let hashes = sha256.as_deref().map(files::Hashes::of_executor).unwrap_or_default();
         Self { manager, lab_root, sha256, hashes, doors: Doors::default() }
     }
 
@@ -153,7 +151,7 @@ impl Host {
 
     async fn make(&self, change: Change, grown: &mut Option<files::Grown>) -> HostResult<Done> {
         match change {
-            Change::PutFile { .. } => return files::put(change, grown).await,
+            Change::PutFile { .. } => return files::put(change, grown, &self.hashes).await,
             Change::MakeDirectory { path, mode, owner, group } => {
                 let owner = files::Owner::find(owner.as_deref(), group.as_deref()).await?;
                 blocking(move || files::make_directory(&path, mode, owner)).await?;

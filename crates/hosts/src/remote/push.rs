@@ -106,6 +106,9 @@ chmod 700 \"$t\" && mv -f \"$t\" \"$f\" || { say \"failed write\"; exit 1; }; \
 t=; note; say pushed"
 );
 
+/// `$1`: a file that is known to be the right one.
+const NOTE: &str = concat!(functions!(), "f=$1; note");
+
 /// Digits of the hash that name the file.
 const NAME_DIGITS: usize = 16;
 
@@ -175,7 +178,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// Copies the executor into the cache of a `home` on this machine: a lab's first run would spend most of its time
-/// encrypting it. The host verifies it like any other, and what cannot be copied is pushed.
+/// encrypting and hashing it. What cannot be copied is pushed.
 pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteError> {
     let cache = home.join(".cache/k3sup-rs");
     let path = cache.join(format!("k3sup-rs-{}", beginning(executor.sha256().await?)));
@@ -184,9 +187,13 @@ pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteE
     }
     let part = cache.join(format!(".k3sup-rs-{:x}.part", rand::random::<u64>()));
     let copied = tokio::fs::copy(executor.path(), &part).await;
-    if copied.and_then(|_| std::fs::rename(&part, path)).is_err() {
+    if copied.and_then(|_| std::fs::rename(&part, &path)).is_err() {
         let _ = std::fs::remove_file(part);
+        return Ok(());
     }
+    // Without the note the host hashes it.
+    let _ =
+        tokio::process::Command::new("/bin/sh").args(["-c", NOTE, "sh"]).arg(path).output().await;
     Ok(())
 }
 

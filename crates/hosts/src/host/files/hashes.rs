@@ -25,12 +25,21 @@ const AGE_MIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hashes {
     directory: Option<PathBuf>,
+    /// That of the program that runs here, which nobody can write to while it does.
+    own: Option<String>,
 }
 
 impl Hashes {
     /// Notes are kept in `directory`, which only this user may write to, or who can become this user.
     pub(crate) fn kept_in(directory: Option<PathBuf>) -> Self {
-        Self { directory }
+        Self { directory, own: None }
+    }
+
+    /// Those of an executor that was pushed and found to have this hash: its directory is ours, and goes
+    /// with it.
+    pub(crate) fn of_executor(sha256: &str) -> Self {
+        let directory = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.into()));
+        Self { directory, own: Some(sha256.to_owned()) }
     }
 
     /// SHA-256 of a file's content, hex.
@@ -45,21 +54,31 @@ impl Hashes {
         }
         let sha256 = hash_file(path)?;
         let changed = Duration::from_secs(found.ctime().unsigned_abs());
-        if changed + AGE_MIN < Duration::from_millis(now_unix_ms)
-            && let Some((directory, (note, stamp))) =
-                self.directory.as_ref().zip(self.note(path, &found))
-        {
-            let kept = make_private_directory(directory)
-                .and_then(|()| replace_private(&note, format!("{stamp}{sha256}").as_bytes()));
-            if let Err(error) = kept {
-                tracing::debug!(%error, "a hash is not remembered");
-            }
+        if changed + AGE_MIN < Duration::from_millis(now_unix_ms) {
+            self.remember(path, &found, &sha256);
         }
         Ok(sha256)
     }
 
+    /// Notes the hash of the file that was `found` at `path`.
+    pub(super) fn remember(&self, path: &Path, found: &Metadata, sha256: &str) {
+        let Some((directory, (note, stamp))) = self.directory.as_ref().zip(self.note(path, found))
+        else {
+            return;
+        };
+        let kept = make_private_directory(directory)
+            .and_then(|()| replace_private(&note, format!("{stamp}{sha256}").as_bytes()));
+        if let Err(error) = kept {
+            tracing::debug!(%error, "a hash is not remembered");
+        }
+    }
+
     /// What is remembered of `path`, if that is still the file that was `found`.
     pub(crate) fn known(&self, path: &Path, found: &Metadata) -> Option<String> {
+        let is_same = |own: Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
+        if self.own.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {
+            return self.own.clone();
+        }
         let (note, stamp) = self.note(path, found)?;
         let text = fs::read_to_string(note).ok()?;
         let sha256 = text.strip_prefix(&stamp)?;

@@ -10,7 +10,7 @@ use time::macros::format_description;
 
 use super::grow::{Grown, PART_ENDING};
 use super::{
-    MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
+    Hashes, MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
     temporary_beside,
 };
 use crate::digest::Sha256;
@@ -26,21 +26,40 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 
 /// Makes [`Change::PutFile`]; of what has grown beside its place, if that is what it shall be.
-pub(crate) async fn put(change: Change, grown: &mut Option<Grown>) -> HostResult<Done> {
+pub(crate) async fn put(
+    change: Change,
+    grown: &mut Option<Grown>,
+    hashes: &Hashes,
+) -> HostResult<Done> {
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
         return Err(HostError::other("not the putting of a file"));
     };
     let owner = Owner::find(owner.as_deref(), group.as_deref()).await?;
     let shown = path.clone();
+    let sha256 = match &content {
+        FileContent::CopyOf { sha256, .. } if validate.is_empty() => Some(sha256.to_lowercase()),
+        _ => None,
+    };
     let temporary = blocking({
-        let path = path.clone();
+        let (path, hashes) = (path.clone(), hashes.clone());
         let grown = grown.take_if(|grown| grown.is_for(&path));
-        move || write(&path, &content, grown, mode, owner)
+        move || write(&path, &content, grown, &hashes, mode, owner)
     })
     .await?;
     check(&validate, &temporary.path, &shown).await?;
     let is_new = temporary.is_new;
-    let kept = blocking(move || place(temporary, absolute(&path)?, backup)).await?;
+    let hashes = hashes.clone();
+    let kept = blocking(move || {
+        let path = absolute(&path)?;
+        let kept = place(temporary, path, backup)?;
+        // Where times are whole seconds, the next task could change the file unseen.
+        let found = lstat(path)?.filter(|found| found.ctime_nsec() != 0);
+        if let Some((sha256, found)) = sha256.zip(found) {
+            hashes.remember(path, &found, &sha256);
+        }
+        Ok(kept)
+    })
+    .await?;
     if is_new && Path::new(SELINUX).exists() {
         label(shown).await;
     }
@@ -97,6 +116,7 @@ fn write(
     path: &str,
     content: &FileContent,
     grown: Option<Grown>,
+    hashes: &Hashes,
     mode: u32,
     owner: Owner,
 ) -> HostResult<Temporary> {
@@ -119,7 +139,7 @@ fn write(
         _ => {
             let mut file = create_private(&name).map_err(failed("write", path))?;
             let temporary = Temporary { path: name, placed: false, is_new: false };
-            fill(&mut file, content, path)?;
+            fill(&mut file, content, hashes, path)?;
             (file, temporary)
         }
     };
@@ -167,7 +187,7 @@ fn place(mut temporary: Temporary, path: &Path, backup: bool) -> HostResult<Opti
     sync_directory(parent(path)?).map(|()| kept)
 }
 
-fn fill(file: &mut File, content: &FileContent, path: &Path) -> HostResult<()> {
+fn fill(file: &mut File, content: &FileContent, hashes: &Hashes, path: &Path) -> HostResult<()> {
     match content {
         FileContent::Bytes(bytes) => file.write_all(bytes).map_err(failed("write", path)),
         FileContent::Secret(text) => {
@@ -176,12 +196,26 @@ fn fill(file: &mut File, content: &FileContent, path: &Path) -> HostResult<()> {
         FileContent::Local { path: from, .. } => {
             Err(HostError::other(format!("{from} is on the control machine and was not sent")))
         }
-        FileContent::CopyOf { path: from, sha256 } => copy(file, absolute(from)?, sha256, path),
+        FileContent::CopyOf { path: from, sha256 } => {
+            copy(file, absolute(from)?, sha256, hashes, path)
+        }
     }
 }
 
-fn copy(to: &mut File, from: &Path, sha256: &str, path: &Path) -> HostResult<()> {
+fn copy(to: &mut File, from: &Path, sha256: &str, hashes: &Hashes, path: &Path) -> HostResult<()> {
     let mut source = File::open(from).map_err(failed("copy from", from))?;
+    let is_known = |source: &File| {
+        let known = source.metadata().ok().and_then(|found| hashes.known(from, &found));
+        known.is_some_and(|known| known.eq_ignore_ascii_case(sha256))
+    };
+    if is_known(&source) {
+        io::copy(&mut source, to).map_err(failed("write", path))?;
+        if is_known(&source) {
+            return Ok(());
+        }
+        return Err(HostError::other(format!("{} changed while it was copied", from.display()))
+            .hint("run again"));
+    }
     let mut hasher = Sha256::default();
     each_chunk(&mut source, from, |bytes| {
         hasher.update(bytes);

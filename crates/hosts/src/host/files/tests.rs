@@ -30,7 +30,7 @@ fn names_in(path: &Path) -> Vec<String> {
 
 /// Puts a file that did not grow before.
 async fn put(change: Change) -> HostResult<()> {
-    super::put(change, &mut None).await.map(drop)
+    super::put(change, &mut None, &Hashes::default()).await.map(drop)
 }
 
 #[tokio::test]
@@ -117,6 +117,25 @@ async fn a_copy_is_verified_and_a_wrong_one_leaves_the_old_file() {
     put(put_of(&to, copy(hex::encode(Sha256::digest("content"))), 0o755)).await.unwrap();
     assert_eq!(fs::read_to_string(&to).unwrap(), "content");
     assert_eq!(names_in(dir.path()), ["from", "to"]);
+}
+
+#[tokio::test]
+async fn the_hash_of_a_program_goes_with_its_copies() {
+    let dir = tempfile::tempdir().unwrap();
+    let hashes = Hashes::kept_in(Some(dir.path().join("notes")));
+    let program = vec![7; 5 << 20];
+    let sha256 = hex::encode(Sha256::digest(&program));
+    let [first, second, third] = ["first", "second", "third"].map(|name| dir.path().join(name));
+    fs::write(&first, &program).unwrap();
+    let copy = async |from: &Path, to: &Path, sha256: &str| {
+        let content = FileContent::CopyOf { path: text(from), sha256: sha256.to_owned() };
+        super::put(put_of(to, content, 0o755), &mut None, &hashes).await
+    };
+    copy(&first, &second, &sha256).await.unwrap();
+    assert!(copy(&second, &third, &"00".repeat(32)).await.is_err());
+    copy(&second, &third, &sha256).await.unwrap();
+    assert!(fs::read(&third).unwrap() == program);
+    assert_eq!(hashes.known(&third, &fs::metadata(&third).unwrap()), Some(sha256));
 }
 
 #[tokio::test]
@@ -215,7 +234,7 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
     let mut so_far = Some(grow(None, &part, 0, "one").await.unwrap());
     so_far = Some(grow(so_far, &part, 3, "two").await.unwrap());
     let inode = fs::metadata(&part).unwrap().ino();
-    super::put(put_of(&path, grown(), 0o640), &mut so_far).await.unwrap();
+    super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default()).await.unwrap();
     assert!(so_far.is_none());
     assert_eq!(fs::metadata(&path).unwrap().ino(), inode);
     assert_eq!((fs::read_to_string(&path).unwrap().as_str(), mode(&path)), ("onetwo", 0o640));
@@ -223,7 +242,9 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
 
     // Damaged, or not ours: what is there stays, and nothing else is left.
     let mut so_far = Some(grow(None, &part, 0, "other").await.unwrap());
-    assert!(super::put(put_of(&path, grown(), 0o640), &mut so_far).await.is_err());
+    assert!(
+        super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default()).await.is_err()
+    );
     fs::write(dir.path().join("elsewhere"), "onetwo").unwrap();
     let elsewhere = || dir.path().join("elsewhere");
     let exchanges: [&dyn Fn(); 3] = [
@@ -235,7 +256,11 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
         so_far = Some(grow(None, &part, 0, "onetwo").await.unwrap());
         fs::remove_file(&part).unwrap();
         exchange();
-        assert!(super::put(put_of(&path, grown(), 0o640), &mut so_far).await.is_err());
+        assert!(
+            super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default())
+                .await
+                .is_err()
+        );
         exchange();
         assert!(put(put_of(&path, grown(), 0o640)).await.is_err(), "by another session");
     }
