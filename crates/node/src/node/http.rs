@@ -92,6 +92,8 @@ impl Connector {
     ) -> Result<Answer, HttpError> {
         let work = async {
             let stream = TcpStream::connect(authority).await.map_err(HttpError::Connect)?;
+            // Else the request waits 40 ms for the acknowledgement of the handshake's last message.
+            stream.set_nodelay(true).map_err(HttpError::Connect)?;
             let request = request(authority, method, path, authorization, body)?;
             match &self.tls {
                 None => exchange(stream, request).await,

@@ -101,6 +101,7 @@ async fn accept(listener: TcpListener, door: Door, tracker: TaskTracker) {
 
 impl Door {
     async fn carry(self, stream: TcpStream, source: std::net::IpAddr) -> Result<(), String> {
+        stream.set_nodelay(true).map_err(|error| error.to_string())?;
         let stream = timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream))
             .await
             .map_err(|_| "handshake took too long".to_owned())?
