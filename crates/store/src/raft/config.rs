@@ -128,7 +128,7 @@ impl RaftOptions {
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
-            backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+            backoff: "20ms 40ms 80ms ..500ms".to_owned(),
             ..Config::default()
         }
         .validate()

@@ -39,7 +39,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The number of a ping that nobody waits for; requests are numbered from 1.
 const PING_ID: u64 = 0;
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Why a request got no answer.
