@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -14,9 +13,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::api::{Applied, ConsensusError, LeaseView};
 use super::net::link::CallError;
 use super::net::wire::{self, Kind, Lane};
+use super::rounds::Committed;
 use super::shared::Shared;
 use super::types::{LeaderTerm, Proposal};
-use crate::store::types::{Command, LeaseId, MemberId, MemberRecord, Outcome};
+use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 
 /// Pause before a request is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -77,9 +77,6 @@ pub(crate) enum Told {
     Lease(LeaseView),
     Done,
 }
-
-/// The leader's answer to a proposal: index, term, outcome.
-type Committed = Result<(u64, u64, Outcome), ConsensusError>;
 
 impl Shared {
     /// Replicates a command and waits until it is applied here.
@@ -151,25 +148,6 @@ impl Shared {
         let (index, term, outcome) = committed?;
         self.applied_upto(index).await?;
         Ok(Applied { index, term, outcome })
-    }
-
-    /// Proposes on this member. [`ConsensusError::NotLeader`] means that nothing was done.
-    async fn propose_here(&self, bytes: Bytes) -> Committed {
-        let written = match self.raft.client_write(Proposal(bytes)).await {
-            Ok(written) => written,
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                return Err(ConsensusError::NotLeader);
-            }
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
-                return Err(ConsensusError::LeaderChanged);
-            }
-            Err(error) => {
-                tracing::error!(%error, "a proposal failed");
-                return Err(ConsensusError::Stopped);
-            }
-        };
-        let outcome = written.data.ok_or(ConsensusError::LeaderChanged)?;
-        Ok((written.log_id.index, written.log_id.leader_id.term, outcome))
     }
 
     /// Proposes on this member if it still leads in `term`, and waits until it is applied.

@@ -26,6 +26,7 @@ mod net;
 mod node;
 mod read;
 pub mod reset;
+mod rounds;
 mod shared;
 pub mod snapfile;
 mod snapshot;

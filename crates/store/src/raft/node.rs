@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::InitializeError;
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -32,6 +32,7 @@ use super::net::links::Links;
 use super::net::network::PeerFactory;
 use super::net::server;
 use super::read::ReadQueue;
+use super::rounds::Waiting;
 use super::shared::Shared;
 use super::snapshot::SnapshotStore;
 use super::status;
@@ -153,6 +154,7 @@ impl RaftNode {
         let raft = openraft::Raft::new(id, config, factory, log.clone(), machine)
             .await
             .map_err(|error| StartError::Data(error.to_string()))?;
+        let (writes, waiting) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {
             id,
             member: options.member,
@@ -166,13 +168,14 @@ impl RaftNode {
             status: watch::Sender::new(RaftStatus::default()),
             applied,
             reads: ReadQueue::default(),
+            writes,
             leases,
             changing: tokio::sync::Mutex::new(()),
             proposals: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
         });
         shared.status.send_modify(|status| status.id = shared.id);
-        let mut tasks = spawn_tasks(&shared, listeners);
+        let mut tasks = spawn_tasks(&shared, listeners, waiting);
         let checkpoint = keeper.as_ref().map(Keeper::handle).unwrap_or_default();
         if let Some(keeper) = keeper {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(keeper.run())));
@@ -330,13 +333,18 @@ async fn ask_peers(
     by.map_or(Ok(()), |by| Err(StartError::Superseded { by }))
 }
 
-fn spawn_tasks(shared: &Arc<Shared>, listeners: Vec<TcpListener>) -> Vec<AbortOnDropHandle<()>> {
+fn spawn_tasks(
+    shared: &Arc<Shared>,
+    listeners: Vec<TcpListener>,
+    waiting: mpsc::UnboundedReceiver<Waiting>,
+) -> Vec<AbortOnDropHandle<()>> {
     let mut tasks = Vec::new();
     for listener in listeners {
         tasks.push(tokio::spawn(server::serve(listener, shared.clone())));
     }
     tasks.push(tokio::spawn(status::follow(shared.clone())));
     tasks.push(tokio::spawn(shared.clone().serve_reads()));
+    tasks.push(tokio::spawn(shared.clone().serve_writes(waiting)));
     tasks.push(tokio::spawn(leader::stand(shared.clone())));
     tasks.push(tokio::spawn(leader::lead(shared.clone())));
     tasks.push(tokio::spawn(leader::publish(shared.clone())));

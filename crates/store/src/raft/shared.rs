@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::api::{ConsensusError, RaftStatus};
@@ -15,6 +15,7 @@ use super::log::LogStore;
 use super::machine::Machine;
 use super::net::links::Links;
 use super::read::ReadQueue;
+use super::rounds::Waiting;
 use super::snapshot::SnapshotStore;
 use super::types::TypeConfig;
 use crate::store::state::State;
@@ -37,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) applied: Applied,
     pub(crate) reads: ReadQueue,
+    pub(crate) writes: mpsc::UnboundedSender<Waiting>,
     pub(crate) leases: Arc<LeaseKeeper>,
     /// Held while the membership is changed: one change at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
