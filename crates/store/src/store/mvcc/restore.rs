@@ -29,16 +29,12 @@ impl Restore {
     /// Takes in one version of `key`.
     pub(crate) fn add(&mut self, key: &[u8], numbers: Numbers, value: &[u8]) {
         let mvcc = self.mvcc.get_or_insert_with(Mvcc::new);
-        let version = if let Some((key, history)) = mvcc.entry(key) {
-            let version = Version::new(key.clone(), numbers, value);
-            history.insert(version.clone());
-            version
-        } else {
-            let key = Key::new(key);
-            let version = Version::new(key.clone(), numbers, value);
-            mvcc.keys.insert(key, History::One(version.clone()));
-            version
-        };
+        // One walk through the index, which is most of what this costs.
+        let entry = mvcc.keys.entry(Key::new(key));
+        let version = Version::new(entry.key().clone(), numbers, value);
+        entry
+            .and_modify(|history| history.insert(version.clone()))
+            .or_insert_with(|| History::One(version.clone()));
         mvcc.bytes += weight(&version);
         self.changes.push(version);
     }

@@ -57,7 +57,8 @@ pub fn verify_file(file: &File, path: &Path) -> Result<SnapshotInfo, SnapshotErr
 /// Hands out the records of a snapshot file, whose hash is checked before the first. An iterator
 /// over [`Bytes`]; after an error it ends.
 pub struct SnapshotReader<F: Borrow<File> = File> {
-    stream: zstd::Decoder<'static, BufReader<Section<F>>>,
+    /// Buffered: a call to zstd costs more than a small record does.
+    stream: BufReader<zstd::Decoder<'static, BufReader<Section<F>>>>,
     info: SnapshotInfo,
     path: PathBuf,
     /// What is still to come, as the file says.
@@ -84,7 +85,7 @@ impl<F: Borrow<File>> SnapshotReader<F> {
         let mut stream = zstd::Decoder::with_buffer(buffered).map_err(io)?.single_frame();
         stream.window_log_max(WINDOW_LOG_MAX).map_err(io)?;
         Ok(Self {
-            stream,
+            stream: BufReader::with_capacity(CHUNK_BYTES, stream),
             path: path.to_owned(),
             records_left: info.records,
             bytes_left: info.record_bytes,
