@@ -76,6 +76,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Instant;
 
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
@@ -209,7 +210,15 @@ fn engine(library: &Library) -> crate::template::Engine {
 /// # Errors
 /// The playbook is wrong, a safety check refuses, the lock is held, or a person interrupts. Hosts
 /// that fail or cannot be reached are no error of the run: they are in the summary.
-pub async fn execute(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
+pub fn execute<'a>(
+    job: Job<'a>,
+    sink: &'a mut dyn EventSink,
+) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
+    // Boxed, so that the engine is compiled here and not by who awaits it.
+    Box::pin(run(job, sink))
+}
+
+async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
     let begun = Instant::now();
     let (found, mut playbook) = inspect::read(&job.library, job.fleet.distribution, job.playbook)?;
     job.options.plays.complete(&mut playbook);

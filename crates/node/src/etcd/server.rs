@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rand::seq::IndexedRandom as _;
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
@@ -53,7 +54,12 @@ impl Server {
     ///
     /// # Errors
     /// What stands in the way, as etcd would say it where it has words.
-    pub async fn start(config: Config) -> Result<Self, Failure> {
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Failure>> {
+        // Boxed, so that it is compiled here and not by who awaits it.
+        Box::pin(Self::begin(config))
+    }
+
+    async fn begin(config: Config) -> Result<Self, Failure> {
         let tokens = config.auth_token.open()?;
         let data = DataDir::new(&config.data_dir);
         files::private_directory(&config.data_dir).map_err(|error| broken(&error))?;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -40,7 +41,7 @@ use crate::store::state::State;
 use crate::store::types::{ClusterId, MemberRecord};
 
 /// How often the way to readiness is looked at.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often the log says that it is still on the way: K3s's 5 s.
 const COMPLAIN_INTERVAL: Duration = Duration::from_secs(5);
@@ -62,7 +63,12 @@ struct Found {
 impl Server {
     /// Starts a server: as the member it was, of a new cluster, or by joining one. Returns when it
     /// listens; [`Self::ready`] waits until it serves.
-    pub async fn start(config: ServerConfig) -> Result<Self, Failure> {
+    pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, Failure>> {
+        // Boxed, so that it is compiled here and not by who awaits it.
+        Box::pin(Self::begin(config))
+    }
+
+    async fn begin(config: ServerConfig) -> Result<Self, Failure> {
         let data = DataDir::new(&config.node.data_dir);
         prepare(&data).map_err(|error| broken(&error))?;
         fence::check(&data)?;

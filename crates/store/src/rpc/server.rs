@@ -95,7 +95,16 @@ impl Entrance {
 
 /// Serves the API until `shutdown`, then ends streams with etcd's "server stopped", lets calls under
 /// way finish for a short while and returns.
-pub async fn serve(entrances: Vec<Entrance>, member: Member, shutdown: CancellationToken) {
+pub fn serve(
+    entrances: Vec<Entrance>,
+    member: Member,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    // Without the box, every crate that awaits this would compile all of HTTP again.
+    Box::pin(serve_all(entrances, member, shutdown))
+}
+
+async fn serve_all(entrances: Vec<Entrance>, member: Member, shutdown: CancellationToken) {
     let tracker = TaskTracker::new();
     let api = Api::new(member.clone());
     for Entrance { listener, tls, offer } in entrances {

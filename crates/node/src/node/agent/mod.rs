@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -72,7 +73,12 @@ impl Agent {
     /// servers from an earlier run opens the ports first: what runs on this host needs them whether
     /// or not it can be registered just now. Waits for a server as long as it takes; a refusal is
     /// an error.
-    pub async fn start(config: AgentConfig) -> Result<Self, Failure> {
+    pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<Self, Failure>> {
+        // Boxed, so that it is compiled here and not by who awaits it.
+        Box::pin(Self::begin(config))
+    }
+
+    async fn begin(config: AgentConfig) -> Result<Self, Failure> {
         let files = AgentFiles::open(&config.node.data_dir).map_err(|error| broken(&error))?;
         host::check_ports(&ports(&config))?;
         let known = balancer::load(&files.servers(), &url(&config));
