@@ -122,6 +122,23 @@ fn hosts_outside_the_limit_are_in_hostvars() {
     assert!(said.contains("then added False"), "{said}");
 }
 
+#[test]
+fn in_a_check_a_fact_is_as_unknown_as_the_result_that_it_is_made_of() {
+    let lab = Lab::new("78.47", 0, 0);
+    let play = r#"
+- hosts: localhost
+  gather_facts: false
+  tasks:
+    - {command: {cmd: "echo made", creates: /nowhere/made}, register: said}
+    - set_fact: {word: "{{ said.stdout }}"}
+    - debug: {msg: "{{ word }}"}
+"#;
+    fs::write(lab.dir.path().join("play.yml"), play).unwrap();
+    let output = lab.run(["play", "play.yml", "--check"]);
+    assert_eq!(output.status.code(), Some(7), "{}", shown(&output));
+    assert!(shown(&output).contains("`word` is not known yet"), "{}", shown(&output));
+}
+
 /// In the place of `docker`: its container is a directory, once that is there.
 const DOCKER: &str = r#"#!/bin/sh
 [ "$1 $2 $3 $4" = "exec --interactive --user=app box" ] || exit 125

@@ -122,6 +122,11 @@ impl Run<'_> {
             }
             let Some(host) = self.hosts.get_mut(whose) else { continue };
             host.learn_all(outcome.facts.clone());
+            if outcome.unknown && step.task.module.name == "set_fact" {
+                for name in step.task.args.keys().filter(|name| *name != "cacheable") {
+                    host.learn(name, Var::Unknown);
+                }
+            }
             if SET_VARIABLES.contains(&step.task.module.name) {
                 continue;
             }
