@@ -3,7 +3,7 @@
 
 use std::io::{Read, Write};
 use std::process::Stdio;
-use std::sync::mpsc;
+use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 
 use regex::{Captures, Regex};
@@ -12,6 +12,33 @@ use crate::support::etcd::{Ctl, text};
 
 /// No command takes so long.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// `{rev}` and `{rev+N}` in a script.
+static REVISION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\{rev(?:\+(\d+))?\}"));
+
+/// What a line of etcdctl's log says went wrong.
+static ERROR: LazyLock<Regex> = LazyLock::new(|| pattern(r#""error":"((?:[^"\\]|\\.)*)""#));
+
+/// What must differ between two clusters, and what is noted in its place.
+static DIFFERENT: LazyLock<[(Regex, &str); 7]> = LazyLock::new(|| {
+    [
+        (r#""(cluster_id|member_id|raft_term|ID|id|lease|ttl)":-?\d+"#, r#""$1":N"#),
+        (
+            r#""((?:Prev)?Lease|(?:Cluster|Member|)ID|Raft\w+|Leader|TTL|DBSize|Hash)" : -?\d+"#,
+            r#""$1" : N"#,
+        ),
+        (r#""Took" : \S+"#, r#""Took" : T"#),
+        (r#"(ENDPOINT, |"hash":)\d+"#, "${1}N"),
+        (r"remaining\(\d+s\)", "remaining(N)"),
+        (r"\b[0-9a-f]{14,16}\b", "ID"),
+        (r"took = \S+", "took = T"),
+    ]
+    .map(|(text, instead)| (pattern(text), instead))
+});
+
+fn pattern(text: &str) -> Regex {
+    Regex::new(text).expect("a pattern")
+}
 
 /// A command of the list, and what it printed.
 pub(crate) type Step = (String, String);
@@ -50,23 +77,21 @@ impl Player<'_> {
     }
 
     fn filled(&self, text: &str) -> String {
-        let revision = Regex::new(r"\{rev(?:\+(\d+))?\}").expect("a pattern");
         let later = |found: &Captures<'_>| {
             let more = found.get(1).map_or(0, |more| more.as_str().parse().expect("a number"));
             (self.revision + more).to_string()
         };
-        revision.replace_all(text, later).replace("{lease}", &self.lease)
+        REVISION.replace_all(text, later).replace("{lease}", &self.lease)
     }
 
     /// What was printed, without numbers of clusters and leases, times, and the place in etcdctl's
     /// own source that its log names.
     fn normal(&self, printed: &str) -> String {
-        let error = Regex::new(r#""error":"((?:[^"\\]|\\.)*)""#).expect("a pattern");
         let mut lines: Vec<String> = printed
             .lines()
             .map(|line| {
                 if line.starts_with("{\"level\":") {
-                    error.captures(line).map_or_else(String::new, |found| found[1].to_owned())
+                    ERROR.captures(line).map_or_else(String::new, |found| found[1].to_owned())
                 } else {
                     line.to_owned()
                 }
@@ -81,19 +106,8 @@ impl Player<'_> {
                 text = text.replace(host, "HOST");
             }
         }
-        for (pattern, instead) in [
-            (r#""(cluster_id|member_id|raft_term|ID|id|lease|ttl)":-?\d+"#, r#""$1":N"#),
-            (
-                r#""((?:Prev)?Lease|(?:Cluster|Member|)ID|Raft\w+|Leader|TTL|DBSize|Hash)" : -?\d+"#,
-                r#""$1" : N"#,
-            ),
-            (r#""Took" : \S+"#, r#""Took" : T"#),
-            (r#"(ENDPOINT, |"hash":)\d+"#, "${1}N"),
-            (r"remaining\(\d+s\)", "remaining(N)"),
-            (r"\b[0-9a-f]{14,16}\b", "ID"),
-            (r"took = \S+", "took = T"),
-        ] {
-            text = Regex::new(pattern).expect("a pattern").replace_all(&text, instead).into_owned();
+        for (pattern, instead) in &*DIFFERENT {
+            text = pattern.replace_all(&text, *instead).into_owned();
         }
         text
     }
