@@ -12,6 +12,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::support::build::executor;
 use crate::support::sshd::{Sshd, installed, key, public, save};
 use k3sup_rs::host::protocol::{CommandSpec, Observed, Read};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
@@ -93,7 +94,7 @@ fn options(dir: &Path, mode: HostKeyMode) -> ConnectOptions {
             mode,
         },
         keys: Arc::new(KeyRing::new(dir.join("no-such-dir"))),
-        executor: Executor::at(env!("CARGO_BIN_EXE_k3sup-rs")),
+        executor: executor(),
         ..ConnectOptions::new()
     }
 }

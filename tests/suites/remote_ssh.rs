@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::build::executor;
 use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
 use k3sup_rs::lab::{LabHost, SSH_PORT};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
@@ -135,12 +136,6 @@ fn options(known_hosts: &Path, mode: HostKeyMode) -> ConnectOptions {
         executor: executor(),
         ..ConnectOptions::new()
     }
-}
-
-/// The product's binary, read once for all tests.
-fn executor() -> Arc<Executor> {
-    static EXECUTOR: std::sync::OnceLock<Arc<Executor>> = std::sync::OnceLock::new();
-    Arc::clone(EXECUTOR.get_or_init(|| Executor::at(env!("CARGO_BIN_EXE_k3sup-rs"))))
 }
 
 /// Connects and gives what was told on the way.

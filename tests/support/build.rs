@@ -1,7 +1,16 @@
-//! Builds of other versions.
+//! The program under test as hosts get it, and builds of other versions.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use k3sup_rs::remote::Executor;
+
+/// The program, read and hashed once for all tests.
+pub fn executor() -> Arc<Executor> {
+    static EXECUTOR: LazyLock<Arc<Executor>> = LazyLock::new(|| Executor::at(super::BINARY));
+    Arc::clone(&EXECUTOR)
+}
 
 /// Writes the program at `own` to `to` as a build of another version: the mark that says so is
 /// rewritten.
