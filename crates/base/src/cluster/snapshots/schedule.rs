@@ -57,10 +57,10 @@ impl Schedule {
             if fields != 5 && !rest.starts_with('@') {
                 return Err(wrong(&format_args!("cron has five fields, this has {fields}")));
             }
-            let rest = if rest == "@midnight" { "@daily" } else { rest };
+            let rest = without_empty_parts(rest);
             // `5/20` is every 20 minutes from the fifth on, as K3s has it too.
             let parser = CronParser::builder().sloppy_ranges(true).build();
-            Times::Cron(Box::new(parser.parse(rest).map_err(|error| wrong(&error))?))
+            Times::Cron(Box::new(parser.parse(&rest).map_err(|error| wrong(&error))?))
         };
         Ok(Self { text: text.trim().to_owned(), times, zone })
     }
@@ -129,6 +129,14 @@ fn split_zone(text: &str) -> (Option<&str>, &str) {
         Some((zone, rest)) => (Some(zone), rest.trim_start()),
         None => (None, text),
     }
+}
+
+/// `1,,2` is `1,2` to K3s.
+fn without_empty_parts(text: &str) -> String {
+    let tidy = |field: &str| {
+        field.split(',').filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",")
+    };
+    text.split_whitespace().map(tidy).collect::<Vec<_>>().join(" ")
 }
 
 /// A field of cron's: its smallest and largest value, and the names of its values.
@@ -304,6 +312,8 @@ mod tests {
             ("@every 6h", "07-01T18:30"),
             ("@midnight", "07-02T00:00"),
             ("0 3 * * *", "07-02T03:00"),
+            ("0 3,,15, * * *", "07-01T15:00"),
+            ("0 3 * * SUN-SUN", "07-05T03:00"),
             ("CRON_TZ=Europe/Berlin 0 3 * * *", "07-02T01:00"),
             ("TZ=America/New_York @midnight", "07-02T04:00"),
         ] {
