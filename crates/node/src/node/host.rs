@@ -24,7 +24,7 @@ pub fn harden() {
     let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
 }
 
-/// Memory that is freed goes back soon, and is in pages of 4 KiB, not of 2 MiB, which the allocator would ask for: of a fresh server's
+/// Memory that is freed goes back soon, and is in pages of 4 KiB, not of 2 MiB, which some kernels give unasked: of a fresh server's
 /// 89 MB of heap 36 MB were the unused rest of such pages.
 pub fn spare_memory() {
     k3sup_rs_allocator::spare();
