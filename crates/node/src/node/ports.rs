@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use crate::protocol::error::HostResult;
@@ -28,6 +28,10 @@ pub(crate) fn listener(address: &str, port: u16) -> HostResult<Option<Listener>>
     let address: IpAddr = address
         .parse()
         .map_err(|_| HostError::other(format!("{address:?} is not an IP address")))?;
+    // Reading the tables walks all of the kernel's connections, which takes long on a busy host.
+    if can_bind(SocketAddr::new(address, port)) {
+        return Ok(None);
+    }
     let mut inodes = HashSet::new();
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         // Without IPv6 there is no second table.
@@ -35,6 +39,13 @@ pub(crate) fn listener(address: &str, port: u16) -> HostResult<Option<Listener>>
         inodes.extend(listening(&text, address, port));
     }
     Ok(if inodes.is_empty() { None } else { Some(owner_of(&inodes)) })
+}
+
+/// Whether Linux lets a socket have `address`, which it does not where one listens. This one does not listen, and
+/// so is in no server's way.
+fn can_bind(address: SocketAddr) -> bool {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address))).is_ok()
 }
 
 /// As `listener`, without those that are ending: an executor of a run that was killed holds the doors that it
@@ -66,7 +77,7 @@ fn is_executor(pid: u32) -> bool {
 
 /// `: NAME (pid N) has it` if a process that we may see listens where `address` would be bound,
 /// else nothing: for an error's text.
-pub(crate) fn holder(address: std::net::SocketAddr) -> String {
+pub(crate) fn holder(address: SocketAddr) -> String {
     match listener(&address.ip().to_string(), address.port()) {
         Ok(Some(Listener { pid: Some(pid), process, .. })) => {
             format!(": {} (pid {pid}) has it", process.as_deref().unwrap_or("a process"))
