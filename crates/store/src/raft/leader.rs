@@ -26,9 +26,11 @@ type Progress = HashMap<MemberId, (u64, Instant)>;
 /// Stands for election soon after the start, if there is no leader: a cluster that starts anew need not
 /// wait for the time of the one it had. Where a leader is, the others refuse and nothing changes.
 pub(crate) async fn stand(shared: Arc<Shared>) {
-    // By chance, lest all stand at the same moment.
-    let heartbeat = Duration::from_millis(shared.timing.heartbeat_ms);
-    tokio::time::sleep(heartbeat.mul_f64(rand::random_range(0.0..2.0))).await;
+    if fresh(&shared).voters != [shared.id] {
+        // By chance, lest all stand at the same moment.
+        let heartbeat = Duration::from_millis(shared.timing.heartbeat_ms);
+        tokio::time::sleep(heartbeat.mul_f64(rand::random_range(0.0..2.0))).await;
+    }
     let status = fresh(&shared);
     let takes_part = !status.removed && status.superseded.is_none() && !shared.is_closing();
     if takes_part && status.leader.is_none() {
@@ -42,14 +44,21 @@ pub(crate) async fn lead(shared: Arc<Shared>) {
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut progress = Progress::new();
+    let mut watching = shared.status.subscribe();
+    let has_joiner = |status: &RaftStatus| !status.voters_to_be.is_empty();
+    let mut had_joiner = false;
     loop {
-        tick.tick().await;
+        tokio::select! {
+            _ = tick.tick() => {}
+            _ = watching.wait_for(has_joiner), if !had_joiner => {}
+        }
         let status = shared.status.borrow().clone();
+        had_joiner = has_joiner(&status);
         if !status.is_leader() || shared.is_closing() {
             progress.clear();
             continue;
         }
-        if !status.voters_to_be.is_empty() {
+        if had_joiner {
             // A server that joins waits for its vote.
             tick.reset_after(TICK / 10);
         }
