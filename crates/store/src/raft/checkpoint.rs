@@ -226,6 +226,10 @@ impl Keeper {
     /// is stopped meanwhile does not wait for all of it.
     async fn begin(&mut self) -> Result<(), KeepError> {
         self.complete = false;
+        // A large state has just come from a snapshot, which the next start can use too. Joining goes first.
+        if self.state.size_bytes().total > CHANGES_BYTES_MAX {
+            sleep(INTERVAL).await;
+        }
         for batch in self.batches(self.state.take_all(), true) {
             self.commit(Box::new(std::iter::once(batch))).await?;
         }
