@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
+
 use super::super::output::{self, Format};
 use super::super::work::Work;
 use super::hosts::{Server, Servers};
@@ -168,17 +170,21 @@ async fn agree(
     verb: &Verb<'_>,
     servers: &mut Servers<'_>,
 ) -> Result<Option<Result<String, String>>, Failure> {
-    let (mut revision, mut hashes) = (0, Vec::new());
-    for server in &mut servers.reached {
-        if verb.is_left_out(&server.name) || server.view.is_none() {
-            continue;
-        }
-        let (at, hash) = hash_of(server, revision).await?;
-        revision = at;
-        hashes.push((server.name.clone(), hash));
+    let asked = |server: &&mut Server| !verb.is_left_out(&server.name) && server.view.is_some();
+    let mut asked = servers.reached.iter_mut().filter(asked);
+    let Some(server) = asked.next() else { return Ok(None) };
+    // The first one says which revision is compared.
+    let (revision, first) = hash_of(server, 0).await?;
+    let mut hashes = vec![(server.name.clone(), first)];
+    let others = asked.map(|server| async move {
+        let (_, hash) = hash_of(server, revision).await?;
+        Ok::<_, Failure>((server.name.clone(), hash))
+    });
+    // All to their ends: a session whose answer is not read is of no use for the next try.
+    for other in join_all(others).await {
+        hashes.push(other?);
     }
-    let Some((_, first)) = hashes.first() else { return Ok(None) };
-    if hashes.iter().all(|(_, hash)| hash == first) {
+    if hashes.iter().all(|(_, hash)| *hash == first) {
         let members = hashes.len();
         return Ok(Some(Ok(format!(
             "{members} of {members} members hold the same: revision {revision}, hash {first:08x}"
