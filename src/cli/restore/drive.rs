@@ -1,5 +1,8 @@
 //! Carries out what is left, step by step, looking again after each.
 
+use std::collections::HashMap;
+
+use futures::future::join_all;
 use serde_json::json;
 
 use super::super::kubeconfig;
@@ -7,7 +10,7 @@ use super::super::output::{self, Format};
 use super::super::playbook::{self, Purpose};
 use super::super::work::Work;
 use super::Verb;
-use super::hosts::{Server, Servers};
+use super::hosts::{Server, Servers, unreached};
 use crate::cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage, aside};
 use crate::cluster::restore::{self, Intent, Seen, Step};
 use crate::error::{ExitCode, Failure};
@@ -53,20 +56,28 @@ impl Drive<'_> {
             }
             // No look between two stops: a server that has lost its quorum takes seconds to say so.
             let stops = steps.iter().take_while(|step| matches!(step, Step::Stop(_))).count();
-            for step in steps.iter().take(stops.max(1)) {
-                self.tell(step)?;
-                let done = self.step(servers, &seen, step).await;
-                let noted = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
-                work.note(step.host().unwrap_or("all"), &step.words(self.intent), noted);
-                done.map_err(|failure| {
-                    let message =
-                        format!("{}\nwhile: {}", failure.message, step.words(self.intent));
-                    self.advise(Failure { message, ..failure })
-                })?;
-            }
+            let now = steps.get(..stops.max(1)).unwrap_or_default();
+            now.iter().try_for_each(|step| self.tell(step))?;
+            let done = match stops {
+                0 | 1 => vec![self.step(servers, &seen, &step).await],
+                _ => stop_together(servers, now).await,
+            };
+            let noted = now.iter().zip(done).map(|(step, done)| self.note(work, step, done));
+            noted.fold(Ok(()), Result::and)?;
             last = Some(step);
         }
         Err(self.advise(Failure::new(ExitCode::Error, "it does not come to an end")))
+    }
+
+    /// Notes how a step ended; a failure says where it stands.
+    fn note(&self, work: &mut Work, step: &Step, done: Result<(), Failure>) -> Result<(), Failure> {
+        let words = step.words(self.intent);
+        let noted = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
+        work.note(step.host().unwrap_or("all"), &words, noted);
+        done.map_err(|failure| {
+            let message = format!("{}\nwhile: {words}", failure.message);
+            self.advise(Failure { message, ..failure })
+        })
     }
 
     fn tell(&self, step: &Step) -> Result<(), Failure> {
@@ -240,6 +251,17 @@ impl Drive<'_> {
         }
         servers.lock(self.verb.name, self.verb.args.break_lock).await
     }
+}
+
+/// Stops the servers of `steps`; gives how each step ended.
+async fn stop_together(servers: &mut Servers<'_>, steps: &[Step]) -> Vec<Result<(), Failure>> {
+    let mut all: HashMap<String, &mut Server> =
+        servers.reached.iter_mut().map(|server| (server.name.clone(), server)).collect();
+    let stops = steps.iter().filter_map(Step::host).map(|name| {
+        let server = all.remove(name);
+        async move { server.ok_or_else(|| unreached(name))?.service(ServiceAction::Stop).await }
+    });
+    join_all(stops).await
 }
 
 impl Server {

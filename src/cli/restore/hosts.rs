@@ -104,10 +104,7 @@ impl<'a> Servers<'a> {
 
     /// The server of this name.
     pub(super) fn get(&mut self, name: &str) -> Result<&mut Server, Failure> {
-        self.reached
-            .iter_mut()
-            .find(|server| server.name == name)
-            .ok_or_else(|| Failure::new(ExitCode::Unreachable, format!("{name} cannot be reached")))
+        self.reached.iter_mut().find(|server| server.name == name).ok_or_else(|| unreached(name))
     }
 
     /// What is known of the last restore that ended.
@@ -174,6 +171,11 @@ impl<'a> Servers<'a> {
         server.change(changes).await?;
         Ok(path)
     }
+}
+
+/// Says that the server of this name is not among those that were reached.
+pub(super) fn unreached(name: &str) -> Failure {
+    Failure::new(ExitCode::Unreachable, format!("{name} cannot be reached"))
 }
 
 /// Whether a K3s server is a node itself.

@@ -197,6 +197,10 @@ impl Server {
 
     /// Hands leadership over, ends what is under way and leaves everything on disk.
     pub async fn stop(self) {
+        // A restore stops all that it has fenced.
+        if fence::read(&self.data).is_ok_and(|fence| fence.is_some_and(|fence| fence.is_closed())) {
+            self.context.consensus.all_stop();
+        }
         self.context.consensus.resign().await;
         self.stop.cancel();
         self.tasks.close();

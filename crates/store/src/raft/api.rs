@@ -199,6 +199,9 @@ pub trait Consensus: Send + Sync + 'static {
         Box::pin(async {})
     }
 
+    /// Says that all members are being stopped: this one hands nothing over then.
+    fn all_stop(&self) {}
+
     /// [Resigns](Self::resign), then stops: nothing is accepted any more and
     /// everything that was acknowledged is on disk.
     fn shutdown(&self) -> BoxFuture<'_, ()>;

@@ -59,7 +59,7 @@ pub struct RaftNode {
     shared: Arc<Shared>,
     addresses: Vec<SocketAddr>,
     checkpoint: CheckpointHandle,
-    /// It has tried to hand over before its stop.
+    /// It has tried to hand over before its stop, or need not.
     resigned: AtomicBool,
     tasks: parking_lot::Mutex<Vec<AbortOnDropHandle<()>>>,
 }
@@ -460,6 +460,10 @@ impl Consensus for RaftNode {
                 tracing::info!(%error, "leadership was not handed over");
             }
         })
+    }
+
+    fn all_stop(&self) {
+        self.resigned.store(true, Ordering::Relaxed);
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
