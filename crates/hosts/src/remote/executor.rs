@@ -111,7 +111,7 @@ impl Executor {
         work: fn(&Path, &Hashes) -> io::Result<T>,
     ) -> Result<T, RemoteError> {
         let path = self.path.clone();
-        let hashes = Hashes::kept_in(self.kept.as_ref().map(|kept| kept.with_file_name("hashes")));
+        let hashes = hashes_beside(self.kept.as_deref());
         let done = tokio::task::spawn_blocking(move || work(&path, &hashes)).await;
         done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             let message = format!("cannot read {}: {error}", self.path.display());
@@ -134,6 +134,15 @@ impl Executor {
         });
         compressed.await.cloned()
     }
+}
+
+/// The hashes of programs that this machine remembers.
+pub(crate) fn hashes() -> Hashes {
+    hashes_beside(packed::directory().as_deref())
+}
+
+fn hashes_beside(kept: Option<&Path>) -> Hashes {
+    Hashes::kept_in(kept.map(|kept| kept.with_file_name("hashes")))
 }
 
 fn read(path: &Path, hashes: &Hashes) -> io::Result<Loaded> {

@@ -29,6 +29,7 @@ use futures::future::BoxFuture;
 pub use binaries::Binaries;
 use escalation::{Start, Way};
 pub use executor::Executor;
+pub(crate) use executor::hashes;
 use hostkey::{HostKeyMode, HostKeys};
 #[cfg(test)]
 use pipe::Pipe;

@@ -7,7 +7,6 @@ use std::{fs, io};
 
 use parking_lot::Mutex;
 
-use crate::digest::Sha256;
 use crate::modules::LocalFile;
 
 /// A long file, once it was hashed.
@@ -44,7 +43,7 @@ impl LocalFiles {
         if let Some(file) = known.as_ref().filter(|file| file.size == size) {
             return Ok(LocalContent::Long(file.clone()));
         }
-        let sha256 = hex::encode(Sha256::of_all(fs::File::open(path)?)?);
+        let sha256 = crate::remote::hashes().of(path).map_err(io::Error::other)?;
         let file =
             LocalFile { path: std::path::absolute(path)?.to_string_lossy().into(), sha256, size };
         *known = Some(file.clone());
