@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use crate::support::k3s::{FAKE, state};
+use crate::support::k3s::{fake, state};
 use crate::support::{Lab, shown};
 
 /// A lab whose hosts are up and have nothing on them.
@@ -43,7 +43,7 @@ impl Others {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             path
         };
-        std::fs::copy(FAKE, at("usr/local/bin/k3s")).unwrap();
+        std::fs::copy(fake(), at("usr/local/bin/k3s")).unwrap();
         let flags: Vec<String> = node.flags.iter().map(|flag| format!("\t'{flag}' \\\n")).collect();
         let flags = flags.concat();
         let shown = root.display();
@@ -135,7 +135,7 @@ impl Others {
         let text = std::fs::read_to_string(&self.adopted).unwrap();
         assert!(!text.contains("s3cret"), "{text}");
         let version = text.lines().find(|line| line.contains("k3s_version:")).unwrap().to_owned();
-        self.edit(&version, &format!("    k3s_binary: {FAKE}"));
+        self.edit(&version, &format!("    k3s_binary: {}", fake()));
 
         let (before, files) = (self.processes(), self.files());
         for _ in 0..2 {

@@ -1,20 +1,15 @@
 //! The life of a K3s cluster on lab hosts, with the script of `tests/k3s` in K3s's place: restart,
 //! upgrade, replace, remove.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::support::k3s::{FAKE, lab, state};
+use crate::support::k3s::{Release, fake, lab, state};
 use crate::support::{Lab, shown, wait_for};
 use serde_json::Value as Json;
 
 /// The script as another version of K3s.
 fn release(lab: &Lab, version: &str) -> PathBuf {
-    let text = std::fs::read_to_string(FAKE).unwrap().replace("v1.36.3+k3s1", version);
-    let path = lab.dir.path().join(format!("k3s-{version}"));
-    std::fs::write(&path, text).unwrap();
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    path
+    Release::of(version).write(&lab.dir.path().join(format!("k3s-{version}"))).into()
 }
 
 /// The only cluster that was ever founded, as the script keeps it.
@@ -148,9 +143,9 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
         assert_eq!(std::fs::read(bin(file)).unwrap(), std::fs::read(other).unwrap(), "{file}");
     };
     same("k3s", &next);
-    same("k3s.previous", Path::new(FAKE));
+    same("k3s.previous", Path::new(fake()));
     assert!(!bin("k3s.upgrading").exists());
-    lab.replace_in_inventory(FAKE, to);
+    lab.replace_in_inventory(fake(), to);
     assert_up_changes_nothing(&lab, 4);
 
     lab.verb_ok(&["replace", "server2"]);

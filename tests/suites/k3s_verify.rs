@@ -1,11 +1,10 @@
 //! The failure drill with `distribution: k3s` on lab hosts: the script of `tests/k3s` plays K3s and its API
 //! server, which keeps the objects that are created, loses answers, and when it is told to also objects.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use crate::support::drill::{verdict, whole};
-use crate::support::k3s::{self, FAKE, beside};
+use crate::support::k3s::{self, Release, beside};
 use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::pki::{Authority, KeyPairPem, Leaf, Purpose};
 use rustix::process::{Pid, Signal};
@@ -14,7 +13,7 @@ use serde_json::Value as Json;
 /// A lab whose K3s has an API server.
 fn lab(net: &str, servers: usize) -> Option<Lab> {
     let lab = k3s::lab(net, servers, 0, "")?;
-    let (tls, fake) = (lab.dir.path().join("tls"), lab.dir.path().join("fake-k3s"));
+    let tls = lab.dir.path().join("tls");
     std::fs::create_dir(&tls).unwrap();
     let authority = Authority::create("k3s-server-ca").unwrap();
     let issue = |name: &str, sans: Vec<String>, purpose| {
@@ -31,12 +30,8 @@ fn lab(net: &str, servers: usize) -> Option<Lab> {
     let addresses = (1..=servers).map(|number| lab.server_address(number));
     keep("server", &issue("k3s", addresses.collect(), Purpose::Server));
     keep("client", &issue("system:admin", Vec::new(), Purpose::Client));
-    let text = std::fs::read_to_string(FAKE).unwrap();
-    let with = text.replacen("TLS = None", &format!("TLS = {:?}", tls.to_str().unwrap()), 1);
-    assert_ne!(text, with);
-    std::fs::write(&fake, with).unwrap();
-    std::fs::set_permissions(&fake, std::fs::Permissions::from_mode(0o755)).unwrap();
-    lab.replace_in_inventory(FAKE, fake.to_str().unwrap());
+    let with_api = Release { tls: Some(&tls), ..Release::of(k3s::VERSION) };
+    lab.replace_in_inventory(k3s::fake(), &with_api.write(&lab.dir.path().join("fake-k3s")));
     Some(lab)
 }
 

@@ -6,23 +6,12 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::support::k3s::{FAKE, lab, state};
+use crate::support::k3s::{Release, VERSION, fake, lab, state};
 use crate::support::{Lab, shown};
 
-/// What the script says that it is.
-const VERSION: &str = "v1.36.3+k3s1";
-
-/// The script as another version of K3s, at `path`; with `broken` it starts its etcd and then ends.
+/// Another version of K3s at `path`; with `broken` it starts its etcd and then ends.
 fn release(path: &Path, version: &str, broken: bool) -> String {
-    let mut text = std::fs::read_to_string(FAKE).unwrap().replace(VERSION, version);
-    if broken {
-        text =
-            text.replace("    ready()\n    live(", "    fatal(\"it does not come up\")\n    live(");
-    }
-    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    std::fs::write(path, text).unwrap();
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    path.to_str().unwrap().to_owned()
+    Release { broken, ..Release::of(version) }.write(path)
 }
 
 fn program(lab: &Lab, host: &str) -> PathBuf {
@@ -43,7 +32,7 @@ fn versions(lab: &Lab) -> Vec<String> {
 fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
     let Some(lab) = lab("111.1", 1, 0, "") else { return };
     let running = release(&lab.dir.path().join("k3s-running"), "v1.33.5+k3s1", false);
-    lab.replace_in_inventory(FAKE, &running);
+    lab.replace_in_inventory(fake(), &running);
     lab.up(&[]);
 
     // The inventory names no version any more, only places where nobody answers.
@@ -100,7 +89,7 @@ fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
     let Some(lab) = lab("111.2", 1, 0, "") else { return };
     let path = |name: &str| lab.dir.path().join(name);
     let running = release(&path("running"), "v1.33.10+k3s1", false);
-    lab.replace_in_inventory(FAKE, &running);
+    lab.replace_in_inventory(fake(), &running);
     lab.up(&[]);
     let upgrade = |to: &str| {
         let output = lab.verb(&["upgrade", "--to", to, "-e", "k3s_start_timeout=3"]);
@@ -128,7 +117,10 @@ const CURL: &str = "#!/bin/sh\nexec cp \"${0%/*}/mirror/${4#https://mirror.inval
 fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
     let vars = "    k3s_download: hosts\n    k3s_artifact_url: https://mirror.invalid\n";
     let Some(lab) = lab("111.3", 1, 0, vars) else { return };
-    lab.replace_in_inventory(&format!("k3s_binary: {FAKE}"), &format!("k3s_version: {VERSION}"));
+    lab.replace_in_inventory(
+        &format!("k3s_binary: {}", fake()),
+        &format!("k3s_version: {VERSION}"),
+    );
     let (curl, newer) = (lab.dir.path().join("curl"), "v1.36.4+k3s1");
     std::fs::write(&curl, CURL).unwrap();
     std::fs::set_permissions(&curl, std::fs::Permissions::from_mode(0o755)).unwrap();

@@ -3,7 +3,7 @@
 
 use std::process::Output;
 
-use crate::support::k3s::{self, FAKE, state};
+use crate::support::k3s::{self, state};
 use crate::support::{Lab, shown};
 
 /// A lab whose hosts are up, and how a person reaches them.
@@ -46,7 +46,7 @@ fn a_server_two_agents_and_one_more_server() {
     let Some(home) = Home::new("88.60") else { return };
     let (first, second) = (home.lab.server_address(1), home.lab.server_address(2));
     let agent = format!("{}.21", home.lab.net);
-    let binary = format!("k3s_binary={FAKE}");
+    let binary = format!("k3s_binary={}", k3s::fake());
     let said = home.ok(&[
         "install",
         "--ip",

@@ -347,7 +347,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
         return;
     }
     let lab = Lab::new("84.5", 3, 0);
-    let fake = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/k3s/fake-k3s");
+    let fake = crate::support::k3s::fake();
     lab.say(&format!(
         "    distribution: k3s\n    k3s_binary: {fake}\n    snapshot: {{schedule: '30 2 * * *', \
              retention: 3}}\n"

@@ -1,15 +1,61 @@
-//! K3s on lab hosts, as the script `tests/k3s/fake-k3s` plays it.
+//! K3s on lab hosts, as the script `tests/k3s/fake_k3s.py` plays it.
 
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use serde_json::Value;
 
 use super::Lab;
 
-/// The script that plays K3s.
-pub const FAKE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/k3s/fake-k3s");
+/// What the script says that it is, unless a test wants another version.
+pub const VERSION: &str = "v1.36.3+k3s1";
+
+/// A program that plays K3s.
+#[derive(Clone, Copy)]
+pub struct Release<'a> {
+    pub version: &'a str,
+    /// With these certificates it has an API server.
+    pub tls: Option<&'a Path>,
+    /// It starts its etcd and then ends.
+    pub broken: bool,
+}
+
+impl<'a> Release<'a> {
+    /// One that works, without an API server.
+    pub fn of(version: &'a str) -> Self {
+        Self { version, tls: None, broken: false }
+    }
+
+    /// Writes it to `path`, which it gives as text. Other tests may be reading one that is there.
+    pub fn write(self, path: &Path) -> String {
+        let python = |text: &str| Value::from(text).to_string();
+        let home = python(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/k3s"));
+        let tls = self.tls.map_or("None".to_owned(), |tls| python(&tls.to_string_lossy()));
+        let (version, broken) = (python(self.version), u8::from(self.broken));
+        let text = format!(
+            "#!/usr/bin/python3 -SE\nimport sys\nsys.path[0] = {home}\nimport fake_k3s as k3s\n\
+             k3s.VERSION, k3s.TLS, k3s.BROKEN = {version}, {tls}, {broken}\nk3s.main()\n"
+        );
+        let directory = path.parent().expect("a directory");
+        std::fs::create_dir_all(directory).expect("a directory");
+        let file = tempfile::NamedTempFile::new_in(directory).expect("a file").into_temp_path();
+        std::fs::write(&file, text).expect("written");
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("a mode");
+        file.persist(path).expect("in its place");
+        path.to_str().expect("UTF-8").to_owned()
+    }
+}
+
+/// The path of the program that plays K3s [`VERSION`].
+pub fn fake() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        Release::of(VERSION).write(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("fake-k3s"))
+    });
+    &PATH
+}
 
 /// A lab whose hosts run the script, with more variables; `None`, and a word about it, without what the
 /// script needs.
@@ -19,7 +65,7 @@ pub fn lab(net: &str, servers: usize, agents: usize, vars: &str) -> Option<Lab> 
         return None;
     }
     let lab = Lab::new(net, servers, agents);
-    lab.say(&format!("    distribution: k3s\n    k3s_binary: {FAKE}\n{vars}"));
+    lab.say(&format!("    distribution: k3s\n    k3s_binary: {}\n{vars}", fake()));
     Some(lab)
 }
 

@@ -1,8 +1,8 @@
-#!/usr/bin/python3 -SE
 """Plays K3s for tests on lab hosts: commands, files, log lines and failures as K3s's contract has them.
 
 All state of a cluster is in one file beside the hosts' directories; a host is alive while its process runs.
-A run asks `kubectl` hundreds of times: what only a server needs is imported there.
+A run asks `kubectl` hundreds of times: this is a module, which Python compiles once, and what only a server needs is
+imported there. The program that hosts get is written by tests/support/k3s.rs.
 """
 import binascii, fcntl, hashlib, json, os, re, struct, sys, time
 
@@ -14,8 +14,12 @@ LAB = os.path.dirname(ROOT)
 STATE = os.path.join(LAB, "fake-k3s.json")
 # A test that lets servers be asked puts files here: `.ca` and `.ca-key`, and `.crt` and `.key` of all servers.
 CERTIFICATES = os.path.join(LAB, "fake-k3s")
-# A directory with the certificates of the API server and of its client: a test that uses the API makes them, and names it here.
+# The program sets these three.
+VERSION = None
+# A directory with the certificates of the API server and of its client, for a test that uses the API.
 TLS = None
+# A node starts its etcd and then ends.
+BROKEN = False
 AUTHORITIES = ["server-ca", "client-ca", "request-header-ca", "etcd/peer-ca", "etcd/server-ca"]
 AGENT_KEYS = {"node-name", "node-ip", "token", "token-file", "server", "data-dir", "bind-address", "node-label", "node-taint", "debug", "snapshotter", "kubelet-arg", "kube-proxy-arg", "with-node-id"}
 LISTS = {"tls-san", "disable", "node-label", "node-taint", "kubelet-arg", "kube-proxy-arg"}
@@ -223,7 +227,7 @@ def node_object(config, role):
         "status": {
             "addresses": [{"type": "InternalIP", "address": config["node-ip"]}],
             "conditions": [],
-            "nodeInfo": {"kubeletVersion": "v1.36.3+k3s1", "osImage": "Fake", "kernelVersion": "6.1"},
+            "nodeInfo": {"kubeletVersion": VERSION, "osImage": "Fake", "kernelVersion": "6.1"},
         },
     }
 
@@ -574,7 +578,7 @@ def server(config):
                 break
         time.sleep(0.1)
     log("info", "k3s is up and running")
-    ready()
+    come_up()
     live(lambda state: member is None or any(one["name"] == member["name"] for one in state["clusters"][hash_]["members"]))
 
 
@@ -601,7 +605,7 @@ def agent(config):
             time.sleep(0.5)
     write(f"{data_dir}/agent/server-ca.crt", cluster["ca"])
     log("info", "k3s agent is up and running")
-    ready()
+    come_up()
     live(lambda state: True)
 
 
@@ -688,7 +692,7 @@ def rotate(state, cluster, data_dir, new):
 
 def version():
     other = ROOT + "/fake-k3s-version"
-    return read(other).strip() if os.path.exists(other) else "v1.36.3+k3s1"
+    return read(other).strip() if os.path.exists(other) else VERSION
 
 
 def minor():
@@ -807,6 +811,12 @@ def serve_api(address, cluster):
             """Each request is no news."""
 
     Server(address, cluster)
+
+
+def come_up():
+    if BROKEN:
+        fatal("it does not come up")
+    ready()
 
 
 def ready():
@@ -1041,7 +1051,7 @@ def main():
     if command in ("server", "agent"):
         flags = [arg for arg in sys.argv[2:] if not arg.startswith("--cluster-reset") and arg != "--etcd-s3=false"]
         config = settings(command, flags)
-        log("info", "Starting k3s v1.36.3+k3s1 (fake)")
+        log("info", f"Starting k3s {VERSION} (fake)")
         if "--cluster-reset" in sys.argv:
             paths = [arg.split("=", 1)[1] for arg in sys.argv if arg.startswith("--cluster-reset-restore-path=")]
             cluster_reset(config, paths[0] if paths else None)
@@ -1065,6 +1075,3 @@ def main():
         print("NAME:\n   k3s token rotate - Rotate original server token with a new server token\n\nOPTIONS:\n   --new-token value  New token that replaces existing token")
     else:
         fatal(f"the fake has no command {command!r}")
-
-
-main()
