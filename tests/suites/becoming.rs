@@ -143,7 +143,7 @@ async fn sudo_is_asked_in_every_way_it_wants() {
         return;
     }
     let (Some(sshd), Some(person)) = (Sshd::start(""), Person::new()) else { return };
-    let executor = env!("CARGO_BIN_EXE_k3sup-rs");
+    let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let ask = async |password: Option<&str>| {
         let target = SshTarget { user: person.name.clone(), ..sshd.target() };
@@ -186,7 +186,7 @@ async fn a_host_without_sudo_says_so() {
     }
     let path = format!("SetEnv PATH={}", bin.path().display());
     let Some(sshd) = Sshd::start(&path) else { return };
-    let executor = env!("CARGO_BIN_EXE_k3sup-rs");
+    let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let target = SshTarget { user: person.name.clone(), ..sshd.target() };
     let error = reach(target, Some(root(Method::Sudo, None)), &options).await;
@@ -215,7 +215,7 @@ async fn doas_is_asked_with_and_without_a_password() {
     }
     let (Some(sshd), Some(person)) = (Sshd::start(""), Person::new()) else { return };
     let rules = Rules(rules);
-    let executor = env!("CARGO_BIN_EXE_k3sup-rs");
+    let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let ask = async |password: Option<&str>| {
         let target = SshTarget { user: person.name.clone(), ..sshd.target() };

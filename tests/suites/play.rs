@@ -175,9 +175,8 @@ fn a_container_that_a_play_makes_gets_the_small_executor_until_it_needs_the_prog
     assert!(shown(&none).contains("No such container"), "{}", shown(&none));
     let played = run(&["play", "play.yml", "-i", "hosts.ini"]);
     assert!(played.status.success(), "{}", shown(&played));
-    for (there, here) in
-        [("box/first", env!("CARGO_BIN_EXE_k3sup-rs-executor")), ("box/whole", support::BINARY)]
-    {
+    let executor = format!("{}-executor", support::BINARY);
+    for (there, here) in [("box/first", executor.as_str()), ("box/whole", support::BINARY)] {
         assert!(fs::read(at(there)).unwrap() == fs::read(here).unwrap(), "{there} is not {here}");
     }
 }

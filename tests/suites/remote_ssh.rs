@@ -56,7 +56,7 @@ impl Host {
     }
 
     fn power_on(&mut self) {
-        let process = Command::new(env!("CARGO_BIN_EXE_k3sup-rs"))
+        let process = Command::new(crate::support::BINARY)
             .arg("lab-host")
             .arg(self.root())
             .stdin(Stdio::null())
@@ -327,7 +327,7 @@ async fn link(to: SocketAddr, cut_after: Arc<AtomicU64>) -> SocketAddr {
 #[tokio::test]
 async fn a_link_cut_while_pushing_leaves_nothing_behind() {
     let host = Host::start(5);
-    let size = std::fs::metadata(env!("CARGO_BIN_EXE_k3sup-rs")).unwrap().len();
+    let size = std::fs::metadata(crate::support::BINARY).unwrap().len();
     let cut = Arc::new(AtomicU64::new(0));
     let address = link(SocketAddr::new(host.address, SSH_PORT), Arc::clone(&cut)).await;
     let options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
@@ -433,7 +433,7 @@ async fn twenty_first_contacts_at_once_write_twenty_lines() {
 #[tokio::test]
 async fn a_binary_for_another_machine_is_refused_before_it_is_pushed() {
     let host = Host::start(8);
-    let mut bytes = std::fs::read(env!("CARGO_BIN_EXE_k3sup-rs")).unwrap();
+    let mut bytes = std::fs::read(crate::support::BINARY).unwrap();
     // `e_machine` of elf(5): 21 is a 64-bit PowerPC, where no test runs.
     bytes[18..20].copy_from_slice(&21_u16.to_le_bytes());
     let other = host.dir.path().join("other");

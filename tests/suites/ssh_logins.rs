@@ -246,7 +246,7 @@ fn whoever_ssh_lets_in_gets_in() {
     std::fs::write(at(".ssh/config"), config.concat()).unwrap();
     let status = |hosts: &str| {
         std::fs::write(at("inventory.yaml"), format!("servers:\n  hosts:\n{hosts}")).unwrap();
-        let mut status = Command::new(env!("CARGO_BIN_EXE_k3sup-rs"));
+        let mut status = Command::new(crate::support::BINARY);
         status.args(["status", "-i"]).arg(at("inventory.yaml")).env("HOME", home.path());
         for name in ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME", "SSH_AUTH_SOCK"] {
             status.env_remove(name);

@@ -192,7 +192,7 @@ async fn links(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
 #[tokio::test]
 async fn what_a_cut_link_leaves_under_way_is_waited_for() {
     let Some(sshd) = Sshd::start("") else { return };
-    let executor = env!("CARGO_BIN_EXE_k3sup-rs");
+    let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let (port, cut) = links(sshd.port).await;
     let mut session = reach(SshTarget { port, ..sshd.target() }, None, &options).await.unwrap();
@@ -276,7 +276,7 @@ async fn a_run_goes_on_after_its_link_was_cut() {
     );
     std::fs::write(at("inventory.yaml"), inventory).unwrap();
     std::fs::write(at("play.yml"), play).unwrap();
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_k3sup-rs"));
+    let mut command = tokio::process::Command::new(crate::support::BINARY);
     command.arg("play").arg("-i").arg(at("inventory.yaml")).arg(at("play.yml"));
     for name in ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME", "SSH_AUTH_SOCK"] {
         command.env_remove(name);

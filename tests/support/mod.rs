@@ -35,8 +35,11 @@ use std::time::{Duration, Instant};
 use k3sup_rs::rpc::client::TlsFiles;
 use serde_json::Value as Json;
 
-/// The binary under test.
-pub const BINARY: &str = env!("CARGO_BIN_EXE_k3sup-rs");
+/// The binary under test: the one that was named when the tests were compiled, else the one compiled with them.
+pub const BINARY: &str = match option_env!("K3SUP_TEST_PROGRAM") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_k3sup-rs"),
+};
 
 /// A lab with its own state directories and its own loopback network; removed when dropped.
 pub struct Lab {

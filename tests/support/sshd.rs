@@ -196,7 +196,7 @@ pub fn status(home: &Path, config: &str, variables: &str, more: &[&str], input: 
     let inventory = home.join("inventory.yaml");
     let text = format!("servers:\n  hosts:\n    one:\n      ansible_host: web\n{variables}");
     std::fs::write(&inventory, text).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_k3sup-rs"));
+    let mut command = Command::new(super::BINARY);
     command.args(["status", "-i"]).arg(&inventory).args(more);
     for name in ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME", "SSH_AUTH_SOCK"] {
         command.env_remove(name);
