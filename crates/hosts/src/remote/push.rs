@@ -185,7 +185,13 @@ pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteE
     if path.exists() || crate::host::files::make_private_directory(&cache).is_err() {
         return Ok(());
     }
-    let part = cache.join(format!(".k3sup-rs-{:x}.part", rand::random::<u64>()));
+    // What a killed run left. A run that copies just now will push instead.
+    for left in std::fs::read_dir(&cache).into_iter().flatten().flatten() {
+        if left.file_name().to_string_lossy().starts_with(".k3sup-rs-copy-") {
+            let _ = std::fs::remove_file(left.path());
+        }
+    }
+    let part = cache.join(format!(".k3sup-rs-copy-{:x}.part", rand::random::<u64>()));
     let copied = tokio::fs::copy(executor.path(), &part).await;
     if copied.and_then(|_| std::fs::rename(&part, &path)).is_err() {
         let _ = std::fs::remove_file(part);
