@@ -33,7 +33,7 @@ pub(super) struct LocalFiles {
 impl LocalFiles {
     /// A short file whole; of a long one what it takes to send it.
     pub(super) fn read(&self, path: &Path) -> io::Result<LocalContent> {
-        let size = fs::metadata(path)?.len();
+        let size = fs::File::open(path)?.metadata()?.len();
         if size <= SHORT_BYTES_MAX {
             return fs::read(path).map(LocalContent::Short);
         }
