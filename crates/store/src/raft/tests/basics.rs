@@ -95,6 +95,14 @@ async fn leadership_moves_on_request_and_on_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_leader_waits_for_no_heir_when_all_stop() {
+    let cluster = Cluster::of(3).await;
+    let node = cluster.node(cluster.leader().await);
+    node.all_stop();
+    assert!(futures::poll!(node.resign()).is_ready());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn leadership_goes_to_who_is_left_when_another_went_away_just_before() {
     for gone_at in [0, 1] {
         let mut cluster = Cluster::of(3).await;
