@@ -1,5 +1,8 @@
 //! A store from its versions.
 
+use std::collections::BTreeMap;
+use std::mem::take;
+
 use super::super::lease::Leases;
 use super::super::types::Revision;
 use super::{History, Key, Mvcc, Numbers, Version, weight};
@@ -18,25 +21,49 @@ pub(crate) enum Inconsistent {
     NoLease(i64),
 }
 
-/// Takes versions in, in any order.
+/// Takes versions in, in any order; fastest in that of their keys, which snapshots have.
 #[derive(Debug, Default)]
 pub(crate) struct Restore {
-    mvcc: Option<Mvcc>,
+    /// The keys that came in rising order. They need no walk through an index, which is most of what a version
+    /// costs, and fill its nodes at the end.
+    rising: Vec<(Key, History)>,
+    /// All keys, once one came out of order.
+    keys: BTreeMap<Key, History>,
     changes: Vec<Version>,
 }
 
 impl Restore {
     /// Takes in one version of `key`.
     pub(crate) fn add(&mut self, key: &[u8], numbers: Numbers, value: &[u8]) {
-        let mvcc = self.mvcc.get_or_insert_with(Mvcc::new);
-        // One walk through the index, which is most of what this costs.
-        let entry = mvcc.keys.entry(Key::new(key));
-        let version = Version::new(entry.key().clone(), numbers, value);
-        entry
-            .and_modify(|history| history.insert(version.clone()))
-            .or_insert_with(|| History::One(version.clone()));
-        mvcc.bytes += weight(&version);
-        self.changes.push(version);
+        let version = |key: &Key| Version::new(key.clone(), numbers, value);
+        let is_above = self.rising.last().is_none_or(|(last, _)| **last < *key);
+        let added = if is_above && self.keys.is_empty() {
+            let key = Key::new(key);
+            let added = version(&key);
+            self.rising.push((key, History::One(added.clone())));
+            added
+        } else if let Some((last, history)) = self.rising.last_mut()
+            && **last == *key
+        {
+            let added = version(last);
+            history.insert(added.clone());
+            added
+        } else {
+            let entry = self.index().entry(Key::new(key));
+            let added = version(entry.key());
+            entry
+                .and_modify(|history| history.insert(added.clone()))
+                .or_insert_with(|| History::One(added.clone()));
+            added
+        };
+        self.changes.push(added);
+    }
+
+    fn index(&mut self) -> &mut BTreeMap<Key, History> {
+        if !self.rising.is_empty() {
+            self.keys = take(&mut self.rising).into_iter().collect();
+        }
+        &mut self.keys
     }
 
     /// The store at `revision`. Keys are attached to their leases. What the compaction forgot is
@@ -47,9 +74,7 @@ impl Restore {
         compact_revision: Revision,
         leases: &mut Leases,
     ) -> Result<Mvcc, Inconsistent> {
-        let mut mvcc = self.mvcc.take().unwrap_or_else(Mvcc::new);
-        mvcc.revision = revision;
-        mvcc.compact_revision = compact_revision;
+        let mut mvcc = Mvcc { keys: take(self.index()), revision, compact_revision, ..Mvcc::new() };
         self.changes.sort_unstable_by_key(|change| change.place());
         let mut last = None;
         for change in self.changes {
@@ -59,6 +84,7 @@ impl Restore {
             if last.replace(change.place()) == Some(change.place()) {
                 return Err(Inconsistent::Twice(change.modified));
             }
+            mvcc.bytes += weight(&change);
             // From before the compaction, only what there is to trim.
             let is_kept_alone = || matches!(mvcc.keys.get(change.key()), Some(History::One(version)) if !version.is_tombstone());
             if change.modified >= compact_revision || !is_kept_alone() {
@@ -77,5 +103,40 @@ impl Restore {
             }
         }
         Ok(mvcc)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Keys with the revisions of their versions, and what all weighs.
+    fn restored(versions: &[(u8, Revision)]) -> (Vec<(u8, Revision)>, (u64, u64)) {
+        let mut restore = Restore::default();
+        for &(key, modified) in versions {
+            let numbers = Numbers { modified, created: 1, number: 1, ..Numbers::default() };
+            restore.add(&[key], numbers, b"value");
+        }
+        let mvcc = restore.finish(100, -1, &mut Leases::default()).unwrap();
+        let versions = mvcc.keys.values().flat_map(History::versions);
+        (versions.map(|version| (version.key()[0], version.modified)).collect(), mvcc.size())
+    }
+
+    proptest! {
+        #[test]
+        fn the_order_of_versions_does_not_matter(
+            keys in prop::collection::vec(0_u8..8, 0..30),
+            in_order in 0_usize..30,
+        ) {
+            let mut versions: Vec<(u8, Revision)> = keys.into_iter().zip(2..).collect();
+            let in_order = in_order.min(versions.len());
+            versions[..in_order].sort_unstable();
+            let found = restored(&versions);
+            versions.sort_unstable();
+            prop_assert_eq!(&found, &restored(&versions));
+            prop_assert_eq!(found.0, versions);
+        }
     }
 }
