@@ -1,8 +1,5 @@
-//! Carries out what is left, step by step, looking again after each.
+//! Carries out what is left, looking again after each step. Servers do steps of one kind side by side.
 
-use std::collections::HashMap;
-
-use futures::future::join_all;
 use serde_json::json;
 
 use super::super::kubeconfig;
@@ -10,7 +7,7 @@ use super::super::output::{self, Format};
 use super::super::playbook::{self, Purpose};
 use super::super::work::Work;
 use super::Verb;
-use super::hosts::{Server, Servers, unreached};
+use super::hosts::{Server, Servers};
 use crate::cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage, aside};
 use crate::cluster::restore::{self, Intent, Seen, Step};
 use crate::error::{ExitCode, Failure};
@@ -54,14 +51,9 @@ impl Drive<'_> {
                 let message = format!("it did not help: {}", step.words(self.intent));
                 return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
             }
-            // No look between two stops: a server that has lost its quorum takes seconds to say so.
-            let stops = steps.iter().take_while(|step| matches!(step, Step::Stop(_))).count();
-            let now = steps.get(..stops.max(1)).unwrap_or_default();
+            let now = restore::together(&steps);
             now.iter().try_for_each(|step| self.tell(step))?;
-            let done = match stops {
-                0 | 1 => vec![self.step(servers, &seen, &step).await],
-                _ => stop_together(servers, now).await,
-            };
+            let done = self.steps(servers, &seen, now).await;
             let noted = now.iter().zip(done).map(|(step, done)| self.note(work, step, done));
             noted.fold(Ok(()), Result::and)?;
             last = Some(step);
@@ -107,43 +99,56 @@ impl Drive<'_> {
         ))
     }
 
-    async fn step(
+    /// Does steps of one kind; gives how each ended.
+    async fn steps(
         &self,
         servers: &mut Servers<'_>,
         seen: &[Seen],
-        step: &Step,
-    ) -> Result<(), Failure> {
-        match step {
-            Step::Fence(name) => servers.get(name)?.close(&self.fence).await,
-            Step::Stop(name) => servers.get(name)?.service(ServiceAction::Stop).await,
-            Step::Reset(name) if self.verb.is_k3s() => self.reset_k3s(servers, seen, name).await,
-            Step::Reset(name) => {
-                // One with data of its own has all else, too.
-                if self.intent.operation != Operation::Recover {
-                    self.prepare(servers, name, None).await?;
-                }
-                let reset = self.reset(servers.get(name)?);
-                servers.get(name)?.command(reset).await
+        steps: &[Step],
+    ) -> Vec<Result<(), Failure>> {
+        let Some(kind) = steps.first() else { return Vec::new() };
+        let names: Vec<&str> = steps.iter().filter_map(Step::host).collect();
+        let open = Fence { stage: Stage::Open, ..self.fence.clone() };
+        match kind {
+            Step::Fence(_) => servers.each(&names, async |one| one.close(&self.fence).await).await,
+            Step::Stop(_) => {
+                servers.each(&names, async |one| one.service(ServiceAction::Stop).await).await
             }
-            Step::SetAside(name) => {
-                let server = servers.get(name)?;
-                if self.verb.is_k3s() {
-                    server.forget_stamps().await?;
-                }
-                server.move_store(&aside(self.fence.stamp())).await
+            Step::Reset(name) => vec![self.reset(servers, seen, name).await],
+            Step::SetAside(_) => servers.each(&names, async |one| self.set_aside(one).await).await,
+            Step::BringBack(_) => {
+                servers.each(&names, async |one| self.bring_back(one, seen).await).await
             }
-            Step::BringBack(name) => self.bring_back(servers, seen, name).await,
-            Step::Open(name) => {
-                let fence = Fence { stage: Stage::Open, ..self.fence.clone() };
-                servers.get(name)?.open(&fence).await
-            }
-            Step::Start(name) => servers.get(name)?.start().await,
-            Step::Join => {
-                self.join(servers).await?;
-                self.joined(servers, seen).await
-            }
-            Step::Finish(name) => self.finish(servers.get(name)?).await,
+            Step::Open(_) => servers.each(&names, async |one| one.open(&open).await).await,
+            Step::Start(_) => servers.each(&names, Server::start).await,
+            Step::Join => vec![self.join(servers, seen).await],
+            Step::Finish(_) => servers.each(&names, async |one| self.finish(one).await).await,
         }
+    }
+
+    async fn set_aside(&self, server: &mut Server) -> Result<(), Failure> {
+        if self.verb.is_k3s() {
+            server.forget_stamps().await?;
+        }
+        server.move_store(&aside(self.fence.stamp())).await
+    }
+
+    /// Makes this server the only member of a new cluster.
+    async fn reset(
+        &self,
+        servers: &mut Servers<'_>,
+        seen: &[Seen],
+        name: &str,
+    ) -> Result<(), Failure> {
+        if self.verb.is_k3s() {
+            return self.reset_k3s(servers, seen, name).await;
+        }
+        // One with data of its own has all else, too.
+        if self.intent.operation != Operation::Recover {
+            self.prepare(servers, name, None).await?;
+        }
+        let server = servers.get(name)?;
+        server.command(self.reset_command(server)).await
     }
 
     /// Takes the fence away; what was done stays known.
@@ -180,7 +185,7 @@ impl Drive<'_> {
         servers.lock(self.verb.name, self.verb.args.break_lock).await
     }
 
-    fn reset(&self, server: &Server) -> CommandSpec {
+    fn reset_command(&self, server: &Server) -> CommandSpec {
         let layout = &server.place.layout;
         let mut argv = vec![layout.binary.clone(), "server".to_owned()];
         let mut add = |flag: &str, value: &str| argv.extend([flag.to_owned(), value.to_owned()]);
@@ -197,14 +202,8 @@ impl Drive<'_> {
         CommandSpec { argv, timeout_ms: RESET_MS, ..CommandSpec::default() }
     }
 
-    async fn bring_back(
-        &self,
-        servers: &mut Servers<'_>,
-        seen: &[Seen],
-        name: &str,
-    ) -> Result<(), Failure> {
-        let host = seen.iter().find(|host| host.name == name);
-        let server = servers.get(name)?;
+    async fn bring_back(&self, server: &mut Server, seen: &[Seen]) -> Result<(), Failure> {
+        let host = seen.iter().find(|host| host.name == server.name);
         if host.is_some_and(|host| host.disk.is_some()) {
             let now = super::target::now_unix_s();
             server.move_store(&format!("etcd-undone-{}-{now}", self.fence.stamp())).await?;
@@ -231,7 +230,7 @@ impl Drive<'_> {
     }
 
     /// All that is not up is brought up, by the very playbook of `up`.
-    async fn join(&self, servers: &mut Servers<'_>) -> Result<(), Failure> {
+    async fn join(&self, servers: &mut Servers<'_>, seen: &[Seen]) -> Result<(), Failure> {
         if self.verb.is_k3s() && self.intent.operation == Operation::Restore {
             let hosts = self.verb.inventory.hosts.iter();
             let names: Vec<String> = hosts.map(|host| host.name.clone()).collect();
@@ -249,19 +248,9 @@ impl Drive<'_> {
         } else {
             super::super::up::keep_bundle(&finished).await?;
         }
-        servers.lock(self.verb.name, self.verb.args.break_lock).await
+        servers.lock(self.verb.name, self.verb.args.break_lock).await?;
+        self.joined(servers, seen).await
     }
-}
-
-/// Stops the servers of `steps`; gives how each step ended.
-async fn stop_together(servers: &mut Servers<'_>, steps: &[Step]) -> Vec<Result<(), Failure>> {
-    let mut all: HashMap<String, &mut Server> =
-        servers.reached.iter_mut().map(|server| (server.name.clone(), server)).collect();
-    let stops = steps.iter().filter_map(Step::host).map(|name| {
-        let server = all.remove(name);
-        async move { server.ok_or_else(|| unreached(name))?.service(ServiceAction::Stop).await }
-    });
-    join_all(stops).await
 }
 
 impl Server {

@@ -1,5 +1,7 @@
 //! The servers of a restore: sessions, looks, changes.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use futures::future::join_all;
 
@@ -107,6 +109,21 @@ impl<'a> Servers<'a> {
         self.reached.iter_mut().find(|server| server.name == name).ok_or_else(|| unreached(name))
     }
 
+    /// Does `work` on the servers of these names, side by side; gives how it ended on each.
+    pub(super) async fn each(
+        &mut self,
+        names: &[&str],
+        work: impl AsyncFn(&mut Server) -> Result<(), Failure>,
+    ) -> Vec<Result<(), Failure>> {
+        let mut all: HashMap<String, &mut Server> =
+            self.reached.iter_mut().map(|server| (server.name.clone(), server)).collect();
+        let each = names.iter().map(|name| {
+            let (server, work) = (all.remove(*name), &work);
+            async move { work(server.ok_or_else(|| unreached(name))?).await }
+        });
+        join_all(each).await
+    }
+
     /// What is known of the last restore that ended.
     pub(super) fn last_restore(&self) -> Option<Intent> {
         let known = self.reached.iter().filter_map(|server| server.restored.as_ref());
@@ -174,7 +191,7 @@ impl<'a> Servers<'a> {
 }
 
 /// Says that the server of this name is not among those that were reached.
-pub(super) fn unreached(name: &str) -> Failure {
+fn unreached(name: &str) -> Failure {
     Failure::new(ExitCode::Unreachable, format!("{name} cannot be reached"))
 }
 

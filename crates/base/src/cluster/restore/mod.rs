@@ -20,7 +20,7 @@ use super::fence::{Fence, Operation, Stage};
 use super::view::DiskView;
 
 pub use k3s::cluster_of_k3s;
-pub use steps::next;
+pub use steps::{next, together};
 
 /// What was seen of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! Which steps are left.
 
+use std::mem::discriminant;
+
 use super::{Halt, Intent, Seen, Step};
 use crate::cluster::fence::{Fence, Operation};
 
@@ -31,6 +33,12 @@ pub fn next(intent: &Intent, seen: &[Seen]) -> Result<Vec<Step>, Halt> {
         Operation::Rollback => back(intent, &hosts),
         _ => forth(intent, &hosts, seen),
     })
+}
+
+/// The steps that are done at once: the first, and those of its kind that follow it. Each is on a server of its
+/// own and needs none of the others, so a run may end after any part of them.
+pub fn together(steps: &[Step]) -> &[Step] {
+    steps.chunk_by(|one, next| discriminant(one) == discriminant(next)).next().unwrap_or_default()
 }
 
 /// The cluster that this restore made, if it is there.

@@ -154,34 +154,57 @@ impl World {
     }
 }
 
-/// Carries out what is left, cut off after `cuts` many steps, each time with reboots, until it ends.
-fn drive(
-    world: &mut World,
-    before: &World,
-    first: &Intent,
-    cuts: &[(usize, Vec<bool>)],
-    check: bool,
-) {
-    for (cut, reboots) in cuts.iter().chain([&(usize::MAX, Vec::new())]) {
+/// A run that is cut off.
+#[derive(Clone, Debug)]
+struct Cut {
+    /// How many steps it does.
+    steps: usize,
+    /// Of steps that are done together, those with the lower number here end first.
+    order: Vec<u8>,
+    /// Which servers are rebooted after it.
+    reboots: Vec<bool>,
+}
+
+impl Cut {
+    /// A run that gets to its end.
+    fn none() -> Self {
+        Self { steps: 200, order: vec![0; 5], reboots: Vec::new() }
+    }
+
+    /// Does its steps, and `after` each.
+    fn run(&self, world: &mut World, intent: &Intent, after: impl Fn(&World)) {
+        let mut left = self.steps;
+        while left > 0 {
+            let steps = next(intent, &world.see()).unwrap();
+            if steps.is_empty() {
+                return;
+            }
+            let mut now: Vec<_> = self.order.iter().zip(together(&steps)).collect();
+            now.sort_by_key(|(turn, _)| **turn);
+            now.truncate(left);
+            left -= now.len();
+            for (_, step) in now {
+                world.carry_out(intent, step);
+                after(world);
+            }
+        }
+    }
+}
+
+/// Carries out what is left, with these cuts, until it ends.
+fn drive(world: &mut World, before: &World, first: &Intent, cuts: &[Cut]) {
+    for cut in cuts.iter().chain([&Cut::none()]) {
         // Who comes after a crash knows only what the hosts say, or asks anew.
         let mut intent = unfinished(&world.see(), "9").unwrap_or_else(|| first.clone());
         if first.operation == Operation::Rollback {
             intent = undo(intent, &world.see());
         }
-        for _ in 0..*cut.min(&200) {
-            let Some(step) = next(&intent, &world.see()).unwrap().into_iter().next() else { break };
-            world.carry_out(&intent, &step);
-            if check {
-                world.check(before);
-            }
-        }
+        cut.run(world, &intent, |world| world.check(before));
         let names: Vec<String> = world.servers.keys().cloned().collect();
-        for (name, reboot) in names.iter().zip(reboots) {
+        for (name, reboot) in names.iter().zip(&cut.reboots) {
             if *reboot {
                 world.reboot(name);
-                if check {
-                    world.check(before);
-                }
+                world.check(before);
             }
         }
     }
@@ -197,8 +220,16 @@ fn intent(operation: Operation, servers: usize, first: usize) -> Intent {
     }
 }
 
-fn cuts() -> impl Strategy<Value = Vec<(usize, Vec<bool>)>> {
-    prop::collection::vec((0_usize..25, prop::collection::vec(any::<bool>(), 5)), 0..6)
+fn cut(steps_max: usize) -> impl Strategy<Value = Cut> {
+    (0..steps_max, any::<[u8; 5]>(), any::<[bool; 5]>()).prop_map(|(steps, order, reboots)| Cut {
+        steps,
+        order: order.into(),
+        reboots: reboots.into(),
+    })
+}
+
+fn cuts() -> impl Strategy<Value = Vec<Cut>> {
+    prop::collection::vec(cut(25), 0..6)
 }
 
 proptest! {
@@ -214,7 +245,7 @@ proptest! {
         let before = World::new(&data, &running);
         let mut world = before.clone();
         let intent = intent(Operation::Restore, data.len(), first % data.len());
-        drive(&mut world, &before, &intent, &cuts, true);
+        drive(&mut world, &before, &intent, &cuts);
         // A run that had ended before the last cut is asked for again under its own name: done.
         prop_assert_eq!(next(&intent, &world.see()), Ok(Vec::new()));
         prop_assert!(world.servers.values().all(|server| server.running && server.fence.is_none()));
@@ -227,19 +258,16 @@ proptest! {
     fn from_anywhere_the_way_back_ends_where_it_began(
         data in prop::collection::vec(any::<bool>(), 1..6),
         running in prop::collection::vec(any::<bool>(), 5),
-        done in 0_usize..40,
+        done in cut(40),
         cuts in cuts(),
     ) {
         let before = World::new(&data, &running);
         let mut world = before.clone();
         let forth = intent(Operation::Restore, data.len(), 0);
-        for _ in 0..done {
-            let Some(step) = next(&forth, &world.see()).unwrap().into_iter().next() else { break };
-            world.carry_out(&forth, &step);
-        }
+        done.run(&mut world, &forth, |_| {});
         let back = undo(forth, &world.see());
         // What says that it is the way back must be on the hosts before the first thing is undone.
-        drive(&mut world, &before, &back, &cuts, true);
+        drive(&mut world, &before, &back, &cuts);
         prop_assert_eq!(next(&back, &world.see()), Ok(Vec::new()));
         let empty = !before.servers.values().any(|server| server.data.is_some());
         for (name, server) in &world.servers {
@@ -264,6 +292,21 @@ fn nothing_changes_before_all_are_fenced_and_stopped() {
     assert_eq!((fences, stops, before.len()), (3, 2, 5));
     assert_eq!(after.iter().filter(|step| matches!(step, Step::SetAside(_))).count(), 2);
     assert!(matches!(after.last(), Some(Step::Finish(_))));
+}
+
+#[test]
+fn steps_of_one_kind_are_done_together() {
+    let mut world = World::new(&[true; 3], &[true; 3]);
+    let intent = intent(Operation::Restore, 3, 0);
+    let mut sizes = Vec::new();
+    while let now @ [_, ..] = together(&next(&intent, &world.see()).unwrap()) {
+        sizes.push(now.len());
+        for step in now {
+            world.carry_out(&intent, step);
+        }
+    }
+    // Fence, stop, reset, set aside, open, start, open, join, finish.
+    assert_eq!(sizes, [3, 3, 1, 2, 1, 1, 2, 1, 3]);
 }
 
 #[test]
