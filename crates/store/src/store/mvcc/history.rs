@@ -1,5 +1,7 @@
 //! The versions of one key, oldest first, and which of them a revision sees.
 
+use std::mem::take;
+
 use super::super::types::Revision;
 use super::Version;
 
@@ -8,9 +10,9 @@ use super::Version;
 pub(crate) enum History {
     /// One version.
     One(Version),
-    /// Several versions; boxed, so that the index is small where there is one.
-    #[expect(clippy::box_collection, reason = "one word instead of three in the index")]
-    Many(Box<Vec<Version>>),
+    /// Several versions, without room for more: the index takes two words for a key either way, and the allocator
+    /// grows most pieces where they are.
+    Many(Box<[Version]>),
 }
 
 impl History {
@@ -50,27 +52,22 @@ impl History {
 
     /// Adds the newest version.
     pub(crate) fn push(&mut self, version: Version) {
-        match self {
-            Self::Many(versions) => versions.push(version),
-            Self::One(first) => {
-                let first = first.clone();
-                *self = Self::Many(Box::new(vec![first, version]));
-            }
-        }
+        self.add(self.versions().len(), version);
     }
 
     /// Adds a version that need not be the newest.
     pub(crate) fn insert(&mut self, version: Version) {
-        let at = self.versions().partition_point(|other| other.place() < version.place());
-        match self {
-            Self::Many(versions) => versions.insert(at, version),
-            Self::One(_) => {
-                self.push(version);
-                if let (0, Self::Many(versions)) = (at, self) {
-                    versions.reverse();
-                }
-            }
-        }
+        self.add(self.versions().partition_point(|other| other.place() < version.place()), version);
+    }
+
+    fn add(&mut self, at: usize, version: Version) {
+        let mut versions = match self {
+            Self::One(only) => vec![only.clone()],
+            Self::Many(versions) => take(versions).into_vec(),
+        };
+        versions.reserve_exact(1);
+        versions.insert(at, version);
+        *self = Self::Many(versions.into());
     }
 
     /// How many versions, the oldest ones, no revision from `floor` on can see. The newest version at or
@@ -94,18 +91,20 @@ impl History {
         if keep_from == versions.len() {
             return false;
         }
-        if let Self::Many(versions) = self
-            && keep_from > 0
-        {
-            versions.drain(..keep_from);
-            if versions.len() == 1
-                && let Some(last) = versions.pop()
-            {
-                *self = Self::One(last);
-            } else {
-                versions.shrink_to(2 * versions.len());
-            }
+        if keep_from > 0 {
+            *self = match versions.get(keep_from..).unwrap_or_default() {
+                [only] => Self::One(only.clone()),
+                kept => Self::Many(kept.into()),
+            };
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn it_takes_two_words_in_the_index() {
+        assert_eq!(size_of::<super::History>(), 2 * size_of::<usize>());
     }
 }
