@@ -19,7 +19,10 @@ pub(super) struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     first: u64,
-    places: VecDeque<Slot>,
+    /// Offset and payload size of each entry.
+    places: VecDeque<(u32, u32)>,
+    /// The segments that hold them, each behind the index of the first entry that went into it.
+    segments: VecDeque<(u64, u64)>,
     /// Payload bytes of all.
     bytes: u64,
 }
@@ -46,15 +49,19 @@ impl Slots {
 
     pub(super) fn push(&mut self, slot: Slot) {
         self.bytes += u64::from(slot.len);
-        self.places.push_back(slot);
+        if self.segments.back().is_none_or(|(_, segment)| *segment != slot.segment) {
+            self.segments.push_back((self.end(), slot.segment));
+        }
+        self.places.push_back((slot.offset, slot.len));
     }
 
     /// Forgets the entries from `next` on.
     pub(super) fn truncate(&mut self, next: u64) {
         let keep = next.saturating_sub(self.first);
         let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.places.len());
-        self.bytes -= self.places.drain(keep..).map(|slot| u64::from(slot.len)).sum::<u64>();
+        self.bytes -= self.places.drain(keep..).map(|(_, len)| u64::from(len)).sum::<u64>();
         self.first = self.first.min(next);
+        self.segments.retain(|(first, _)| *first < next && keep > 0);
     }
 
     /// Forgets the entries up to and including `index`.
@@ -62,23 +69,30 @@ impl Slots {
         let first = index.saturating_add(1);
         if first >= self.end() {
             self.places.clear();
+            self.segments.clear();
             self.bytes = 0;
         } else {
             let gone = usize::try_from(first.saturating_sub(self.first)).unwrap_or(0);
             let gone = self.places.drain(..gone.min(self.places.len()));
-            self.bytes -= gone.map(|slot| u64::from(slot.len)).sum::<u64>();
+            self.bytes -= gone.map(|(_, len)| u64::from(len)).sum::<u64>();
         }
         self.first = self.first.max(first);
+        while self.segments.get(1).is_some_and(|(first, _)| *first <= self.first) {
+            self.segments.pop_front();
+        }
     }
 
     pub(super) fn get(&self, index: u64) -> Option<Slot> {
         let at = index.checked_sub(self.first)?;
-        self.places.get(usize::try_from(at).ok()?).copied()
+        let (offset, len) = *self.places.get(usize::try_from(at).ok()?)?;
+        let begun = self.segments.partition_point(|(first, _)| *first <= index);
+        let (_, segment) = *self.segments.get(begun.checked_sub(1)?)?;
+        Some(Slot { segment, offset, len })
     }
 
     /// The oldest segment that still holds a live entry.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
-        self.places.front().map(|slot| slot.segment)
+        self.segments.front().map(|(_, segment)| *segment)
     }
 }
 
@@ -146,5 +160,52 @@ impl Cache {
         self.bytes -= gone.payload.len();
         self.first += 1;
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn slots_are_what_a_map_of_them_says(
+            calls in prop::collection::vec((0_u8..8, 0_u64..30), 0..60),
+        ) {
+            let (mut slots, mut model) = (Slots::starting_at(5), BTreeMap::new());
+            let (mut next, mut segment) = (5, 0);
+            for (offset, (call, index)) in (0..).zip(calls) {
+                match call {
+                    0 => {
+                        slots.truncate(index);
+                        model.retain(|at, _| *at < index);
+                        next = next.min(index);
+                    }
+                    1 => {
+                        slots.purge(index);
+                        model.retain(|at, _| *at > index);
+                        next = next.max(index + 1);
+                    }
+                    _ => {
+                        segment += u64::from(call < 4);
+                        let slot = Slot { segment, offset, len: offset + 1 };
+                        slots.push(slot);
+                        model.insert(next, slot);
+                        next += 1;
+                    }
+                }
+                for index in 0..100 {
+                    prop_assert_eq!(slots.get(index), model.get(&index).copied());
+                }
+                let oldest = model.values().next().map(|slot| slot.segment);
+                prop_assert_eq!(slots.oldest_segment(), oldest);
+                let bytes: u64 = model.values().map(|slot| u64::from(slot.len)).sum();
+                prop_assert_eq!(slots.bytes(), bytes);
+            }
+        }
     }
 }
