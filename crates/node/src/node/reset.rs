@@ -178,6 +178,8 @@ impl Reset<'_> {
             identity.cluster_id,
             identity.member_name
         );
+        // The cluster is down until this program ends, which need not wait for each key to be freed.
+        std::thread::spawn(|| drop(loaded));
         Ok(())
     }
 
