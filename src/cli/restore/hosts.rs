@@ -159,11 +159,12 @@ impl<'a> Servers<'a> {
     /// Gives the lock back.
     pub(super) async fn unlock(&mut self) {
         let Some(id) = self.lock.take() else { return };
-        for server in &mut self.reached {
+        let each = self.reached.iter_mut().map(|server| {
             let give_back = VerbLock::give_back(&server.root(), &id);
-            // One that is lost lets it run out.
-            let _ = server.change(vec![give_back]).await;
-        }
+            server.change(vec![give_back])
+        });
+        // One that is lost lets it run out.
+        join_all(each).await;
     }
 
     /// Puts the snapshot on the server that is restored from it; gives where it is there.
