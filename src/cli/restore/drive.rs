@@ -51,6 +51,7 @@ impl Drive<'_> {
                 let message = format!("it did not help: {}", step.words(self.intent));
                 return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
             }
+            // No look between two stops: a server that has lost its quorum takes seconds to say so.
             let now = restore::together(&steps);
             now.iter().try_for_each(|step| self.tell(step))?;
             let done = self.steps(servers, &seen, now).await;
