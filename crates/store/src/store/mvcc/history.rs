@@ -91,10 +91,13 @@ impl History {
         if keep_from == versions.len() {
             return false;
         }
-        if keep_from > 0 {
-            *self = match versions.get(keep_from..).unwrap_or_default() {
-                [only] => Self::One(only.clone()),
-                kept => Self::Many(kept.into()),
+        if let Self::Many(versions) = self
+            && keep_from > 0
+        {
+            let kept = take(versions).into_vec().split_off(keep_from);
+            *self = match <[Version; 1]>::try_from(kept) {
+                Ok([only]) => Self::One(only),
+                Err(kept) => Self::Many(kept.into()),
             };
         }
         true
