@@ -57,6 +57,7 @@ mod snapshots;
 mod ssh_logins;
 mod ssh_ways;
 mod trying;
+mod untrusted;
 mod up;
 mod upgrade;
 mod verify;

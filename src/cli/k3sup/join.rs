@@ -10,6 +10,7 @@ use crate::cli::ask::Passwords;
 use crate::cli::{adopt, clusters, output};
 use crate::error::{ExitCode, Failure};
 use crate::secret::Secret;
+use crate::template::with_templates_disabled;
 
 /// Which host joins, and whom.
 #[derive(Debug, clap::Args)]
@@ -66,7 +67,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let server = args.server_login()?;
     let found = adopt::found(server.vars()?, &asked).await?;
     let address = args.login.address()?.to_owned();
-    let mut typed = Typed { tree: found.inventory };
+    // The hosts chose these values, and an inventory's strings are templates.
+    let mut typed = Typed { tree: with_templates_disabled(found.inventory) };
     let host = known(&typed.tree, &address).unwrap_or_else(|| host_name(&address));
     args.describe(&mut typed, &host)?;
     let mut inventory = typed.inventory(&args.k3s.extra_vars)?;

@@ -8,12 +8,15 @@ use super::gather::lost;
 use super::host::HostRun;
 use super::job::{Item, Job, Outcome, Stage};
 use super::play::Playing;
-use crate::plan::keywords;
+use crate::plan::{is_restricted_variable, keywords};
 use crate::playbook::program::{Caught, Program, TaskStep};
 use crate::template::Var;
 
 /// Modules whose facts are variables and nothing else.
 const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];
+
+/// Modules whose results add hosts and groups to the inventory.
+const CHANGE_INVENTORY: [&str; 2] = ["add_host", "group_by"];
 
 /// An item that ended.
 struct Ended {
@@ -73,8 +76,11 @@ impl Run<'_> {
             }
             self.learn(step, place, &ended);
         }
-        for ended in &ended {
-            self.made(owner, &ended.outcome);
+        // The keys of any other module's result are chosen by the host.
+        if CHANGE_INVENTORY.contains(&step.task.module.name) {
+            for ended in &ended {
+                self.made(owner, &ended.outcome);
+            }
         }
         if total == Status::Changed
             && let Some(host) = self.hosts.get_mut(owner)
@@ -121,16 +127,25 @@ impl Run<'_> {
                 whose = item.target;
             }
             let Some(host) = self.hosts.get_mut(whose) else { continue };
-            host.learn_all(outcome.facts.clone());
+            let sets_variables = SET_VARIABLES.contains(&step.task.module.name);
+            if sets_variables {
+                host.learn_all(outcome.facts.clone());
+            }
             if outcome.unknown && step.task.module.name == "set_fact" {
                 for name in step.task.args.keys().filter(|name| *name != "cacheable") {
                     host.learn(name, Var::Unknown);
                 }
             }
-            if SET_VARIABLES.contains(&step.task.module.name) {
+            if sets_variables {
                 continue;
             }
             if let Some(Json::Object(found)) = outcome.result.get("ansible_facts") {
+                for name in found.keys().filter(|name| is_restricted_variable(name)) {
+                    let host = host.name();
+                    self.context.warn(format!(
+                        "{host}: ignored the fact `{name}`: a host must not set this variable"
+                    ));
+                }
                 host.find(found.clone());
             }
         }

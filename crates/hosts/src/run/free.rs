@@ -123,6 +123,7 @@ impl Run<'_> {
         let host = self.hosts.get_mut(walk.place)?;
         let mut stand_in = HostRun::new(host.fleet.clone(), host.distribution, false);
         (stand_in.known, stand_in.found) = (Arc::clone(&host.known), host.found.clone());
+        stand_in.module_facts = Arc::clone(&host.module_facts);
         let host = std::mem::replace(host, stand_in);
         Some(Work { walk, host, step: Arc::clone(step), name, jobs })
     }

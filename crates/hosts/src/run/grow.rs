@@ -12,8 +12,9 @@ use super::items::turns;
 use super::job::Outcome;
 use super::vars::PlayVars;
 use crate::plan::keywords;
+use crate::playbook::Layer;
 use crate::playbook::program::TaskStep;
-use crate::playbook::{Layer, layer};
+use crate::template::{Var, is_safe_name};
 
 impl Run<'_> {
     /// Takes in the host or group that a task of the host at `owner` made.
@@ -33,7 +34,9 @@ impl Run<'_> {
     fn add_host(&mut self, said: &Map<String, Json>) {
         let Some(name) = said.get("host_name").and_then(Json::as_str) else { return };
         let given = said.get("host_vars").and_then(Json::as_object);
-        let given = given.map(layer).unwrap_or_default();
+        // The task has evaluated these values already, and a host may have had a part in them.
+        let var = |(name, value): (&String, &Json)| (name.clone(), Var::Plain(value.clone()));
+        let given: Layer = given.into_iter().flatten().map(var).collect();
         if !self.fleet.hosts.iter().any(|host| host.name == name) {
             let host = FleetHost::new(name);
             self.fleet.groups.entry("all".to_owned()).or_default().push(name.to_owned());
@@ -69,7 +72,13 @@ impl Run<'_> {
             if !members.iter().any(|member| member == name) {
                 members.push(name.to_owned());
             }
-            let vars = self.context.library.group_vars(&self.fleet.directory, group);
+            // A fact may have given the name: it must not lead to files outside of `group_vars`.
+            let is_file_name = is_safe_name(group) && !group.contains('/');
+            let vars = if is_file_name {
+                self.context.library.group_vars(&self.fleet.directory, group)
+            } else {
+                Layer::new()
+            };
             self.change(name, |host| {
                 if group != "all" && host.groups.insert(group.to_owned()) {
                     host.vars.push_below(vars.clone());

@@ -82,6 +82,8 @@ pub(super) struct HostRun {
     pub(super) found: Option<Arc<Layer>>,
     /// Facts that modules found, beside those that it says of itself.
     pub(super) found_by_modules: Map<String, Json>,
+    /// The same as variables. As in Ansible, they win over the inventory's but not over the play's.
+    pub(super) module_facts: Arc<Layer>,
     /// Names of handlers that this host is owed: their marks are on it.
     pub(super) owed: BTreeSet<String>,
     /// What was changed since its twins were told.
@@ -133,6 +135,7 @@ impl HostRun {
             implicit: false,
             found: None,
             found_by_modules: Map::new(),
+            module_facts: Arc::default(),
             becomes: false,
             owed: BTreeSet::new(),
             has_root: false,

@@ -7,8 +7,10 @@ use super::Run;
 use super::event::{Event, Status, TaskResult};
 use super::job::{Outcome, Stage};
 use super::play::Playing;
+use crate::modules::Input;
 use crate::playbook::program::{Program, TaskStep};
 use crate::playbook::{From, Later, Layer, open};
+use crate::template::Trust;
 
 /// What several hosts include in the same way.
 struct Group {
@@ -81,9 +83,18 @@ impl Run<'_> {
     ) -> (Vec<(Map<String, Json>, Layer)>, Vec<Outcome>) {
         let scope = self.scope(&playing.vars);
         let jobs = self.desk(&scope).prepare(place, step);
+        let later = step.task.later.as_ref();
+        let names_module = later.is_some_and(|later| matches!(later.from, From::Module(_)));
         let (mut entered, mut ended) = (Vec::new(), Vec::new());
         for item in jobs.into_iter().flat_map(|job| job.items) {
             match item.stage {
+                Stage::Ready(input) if names_module && !is_safe_action(&input) => {
+                    ended.push(Outcome::failed(format!(
+                        "{}: the action comes from untrusted data, such as a host's output, and is \
+                         not just a module's name; write the arguments in the task",
+                        step.task.mark
+                    )));
+                }
                 Stage::Ready(input) => entered.push((input.args, item.turn.vars)),
                 Stage::Ended(outcome) => ended.push(*outcome),
                 Stage::Planned(..) => {}
@@ -146,6 +157,15 @@ impl Run<'_> {
             }
         }
     }
+}
+
+/// Whether the text that `action: "{{ … }}"` gave may be parsed as a task's line, templates included.
+fn is_safe_action(input: &Input) -> bool {
+    let is_word = |part: &str| {
+        !part.is_empty() && part.chars().all(|each| each.is_ascii_alphanumeric() || each == '_')
+    };
+    let action = input.args.get("file").and_then(Json::as_str).unwrap_or_default();
+    input.trust("file") == Trust::Trusted || action.trim().split('.').all(is_word)
 }
 
 /// `step`, a task whose module is not known yet, without what is only asked of the module's task.

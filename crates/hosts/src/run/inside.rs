@@ -12,7 +12,7 @@ use super::judge::judge;
 use crate::modules::Input;
 use crate::playbook::program::TaskStep;
 use crate::playbook::{Layer, check_arguments, layer, read_vars};
-use crate::template::{Var, Vars};
+use crate::template::{Var, Vars, tagged_unsafe, unsafe_content};
 
 /// How `step` goes on with `input`: what concerns the run alone has ended.
 pub(super) fn stage(
@@ -41,7 +41,7 @@ fn facts(input: &Input) -> Outcome {
     let args = input.args.iter().filter(|(name, _)| *name != "cacheable");
     let given: Map<String, Json> = args.map(|(key, value)| (key.clone(), value.clone())).collect();
     let var = |(name, value): (&String, &Json)| {
-        (name.clone(), Var::data(value.clone(), input.secrets.contains(name)))
+        (name.clone(), Var::derived(value.clone(), input.secrets.contains(name), input.trust(name)))
     };
     let facts = given.iter().map(var).collect();
     let result = Map::from_iter([("ansible_facts".to_owned(), Json::Object(given))]);
@@ -82,14 +82,19 @@ fn included(
     if let Some(name) = text("name") {
         vars = Map::from_iter([(name.to_owned(), Json::Object(vars))]);
     }
+    let mut facts: Layer = layer(&vars);
     if text("hash_behaviour") == Some("merge") {
         for (name, value) in &mut vars {
-            if let Some(Var::Template(old) | Var::Plain(old)) = known.get(name) {
-                *value = merged(old.clone(), value.take());
-            }
+            let (old, source) = match known.get(name) {
+                Some(Var::Template(old)) => (old, old.clone()),
+                // The file's values are templates; the data that they are merged into must not become any.
+                Some(Var::Plain(old)) => (old, with_unsafe_leaves(old)),
+                _ => continue,
+            };
+            facts.insert(name.clone(), Var::Template(merged(source, value.clone())));
+            *value = merged(old.clone(), value.take());
         }
     }
-    let facts: Layer = layer(&vars);
     let result = Map::from_iter([
         ("ansible_facts".to_owned(), Json::Object(vars)),
         ("ansible_included_var_files".to_owned(), Json::Array(names)),
@@ -97,8 +102,24 @@ fn included(
     Ok(Outcome { result, facts, ..Outcome::default() })
 }
 
+/// Tags the values in `data` as `!unsafe` one by one, so that its mappings can still be merged.
+fn with_unsafe_leaves(data: &Json) -> Json {
+    match data {
+        Json::Object(map) if !map.is_empty() && !map.contains_key(crate::yaml::UNSAFE_KEY) => {
+            Json::Object(
+                map.iter().map(|(key, item)| (key.clone(), with_unsafe_leaves(item))).collect(),
+            )
+        }
+        leaf => tagged_unsafe(leaf.clone()),
+    }
+}
+
 /// `new`, with what only `old` has where both are mappings.
 fn merged(old: Json, new: Json) -> Json {
+    // A tag is a mapping with one key: with a second key it would no longer protect its content.
+    if unsafe_content(&old).is_some() || unsafe_content(&new).is_some() {
+        return new;
+    }
     match (old, new) {
         (Json::Object(mut old), Json::Object(new)) => {
             for (key, value) in new {

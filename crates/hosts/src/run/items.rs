@@ -7,7 +7,7 @@ use super::job::Outcome;
 use crate::playbook::program::TaskStep;
 use crate::playbook::{Layer, Loop};
 use crate::secret::MASK;
-use crate::template::{Evaluated, TemplateError, Var, Vars};
+use crate::template::{Evaluated, TemplateError, Trust, Var, Vars};
 
 /// One turn of a loop; a task without one has a single turn that sets nothing.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +28,7 @@ pub(super) fn turns(
 ) -> Result<Vec<Turn>, Box<Outcome>> {
     let Some(control) = &step.task.loop_ else { return Ok(vec![Turn::default()]) };
     let failed = |error| Box::new(Outcome::of_template(&error, &step.task.mark));
-    let Evaluated { value, secret } = list(context, control, vars).map_err(failed)?;
+    let (Evaluated { value, secret }, trust) = list(context, control, vars).map_err(failed)?;
     let Json::Array(items) = value else {
         return Err(Box::new(Outcome::failed("the loop is not a list")));
     };
@@ -51,7 +51,7 @@ pub(super) fn turns(
             said.insert("ansible_loop".to_owned(), place_of(&items, index, count));
         }
         let var = |(name, value): (&String, &Json)| {
-            (name.clone(), Var::data(value.clone(), secret && *name == control.variable))
+            (name.clone(), Var::derived(value.clone(), secret && *name == control.variable, trust))
         };
         Turn { vars: said.iter().map(var).collect(), said, shown }
     };
@@ -59,11 +59,15 @@ pub(super) fn turns(
 }
 
 /// What `with_…` makes of its terms, or `loop` as it is.
-fn list(context: &Context<'_>, control: &Loop, vars: &Vars) -> Result<Evaluated, TemplateError> {
+fn list(
+    context: &Context<'_>,
+    control: &Loop,
+    vars: &Vars,
+) -> Result<(Evaluated, Trust), TemplateError> {
     let engine = &context.engine;
     match control.with.as_deref() {
-        None => engine.evaluate(&control.items, vars),
-        Some(name) => engine.lookup(name, &control.items, vars),
+        None => engine.evaluate_with_trust(&control.items, vars),
+        Some(name) => engine.lookup_with_trust(name, &control.items, vars),
     }
 }
 

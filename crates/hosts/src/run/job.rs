@@ -311,12 +311,9 @@ impl Desk<'_, '_> {
     ) -> Result<Input, Box<Outcome>> {
         let engine = &self.context.engine;
         let failed = |error: TemplateError| Box::new(Outcome::of_template(&error, &step.task.mark));
-        let task = &step.task;
-        let args = keywords::arguments(engine, &task.args, task.more_args.as_ref(), vars);
-        let args = args.map_err(failed)?;
         let environment = &step.inherited.environment;
         let mut input =
-            plan::prepare(engine, task.module, &args, environment, vars, false).map_err(failed)?;
+            plan::prepare_task(engine, &step.task, environment, vars).map_err(failed)?;
         fill_node(self.cluster, runs_on, step, &mut input);
         let diff = step.inherited.diff.as_ref();
         input.diff =

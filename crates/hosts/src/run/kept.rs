@@ -164,12 +164,13 @@ impl Common {
         KeptHost {
             found: host.found.clone(),
             known: Arc::clone(&host.known),
-            own: self.vars_of(&host.fleet, host.found.as_ref()),
+            own: self.vars_of(&host.fleet, Some(host)),
         }
     }
 
-    /// The variables of `host`, of which its facts are `found`.
-    fn vars_of(&self, host: &FleetHost, found: Option<&Arc<Layer>>) -> Vars {
+    /// The variables of `host`, with its facts if it takes part in the run.
+    fn vars_of(&self, host: &FleetHost, run: Option<&HostRun>) -> Vars {
+        let found = run.and_then(|run| run.found.as_ref());
         // Where there is no cluster, a playbook's own words may be called like what the product says of one.
         let has_cluster = !self.ones_own || !self.servers.is_empty();
         let role = host.role.map(|role| ("role".to_owned(), Var::Plain(json!(role))));
@@ -193,6 +194,9 @@ impl Common {
         vars = vars.with(found.cloned().unwrap_or_default());
         // What the inventory says wins over what was found, but not over who the host is.
         vars.push_all(&host.vars);
+        if let Some(run) = run {
+            vars.push(Arc::clone(&run.module_facts));
+        }
         if !self.ones_own {
             vars = vars.with(Arc::clone(&self.of_product)).with(role);
         }

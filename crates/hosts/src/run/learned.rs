@@ -7,6 +7,7 @@ use serde_json::{Map, Value as Json};
 use super::context::Context;
 use super::host::HostRun;
 use crate::modules;
+use crate::plan::is_restricted_variable;
 use crate::playbook::Layer;
 use crate::protocol::{HostError, Observed, Read};
 use crate::remote::RemoteError;
@@ -53,9 +54,7 @@ impl HostRun {
         let Some(facts) = self.facts().map(modules::facts) else { return };
         // What `setup` found before is old.
         for name in facts.keys() {
-            if self.found_by_modules.remove(name).is_some() {
-                Arc::make_mut(&mut self.known).remove(name);
-            }
+            self.found_by_modules.remove(name);
         }
         self.gathered = Gathered { facts, user, is_fresh };
         self.note_facts();
@@ -97,9 +96,15 @@ impl HostRun {
                 .to_owned()
         };
         let all = facts.iter().map(|(name, value)| (short(name), value.clone())).collect();
-        let mut vars: Layer =
-            facts.into_iter().map(|(name, value)| (name, Var::Plain(value))).collect();
+        let mut vars = variables(facts);
         vars.insert("ansible_facts".to_owned(), Var::Plain(Json::Object(all)));
         self.found = Some(Arc::new(vars));
+        self.module_facts = Arc::new(variables(self.found_by_modules.clone()));
     }
+}
+
+/// Returns `facts` as untrusted variables, without those that a host must not set.
+fn variables(facts: Map<String, Json>) -> Layer {
+    let allowed = facts.into_iter().filter(|(name, _)| !is_restricted_variable(name));
+    allowed.map(|(name, value)| (name, Var::Plain(value))).collect()
 }

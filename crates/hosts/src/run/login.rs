@@ -59,7 +59,8 @@ fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> La
     }
     for name in CONNECTION_VARIABLES {
         let Some(var) = vars.get(name) else { continue };
-        let is = |text: &str| matches!(var, Var::Plain(value) if value == text);
+        let is =
+            |text: &str| matches!(var, Var::Plain(value) | Var::Template(value) if value == text);
         let is_old = match (name, host.vars.get(name)) {
             // They choose between the sessions of one login.
             ("ansible_become" | "ansible_become_user", _) => true,

@@ -14,7 +14,7 @@ use super::pending;
 use super::reconnect::{Made, done_before, left_of, not_again};
 use super::wait::{node_service, pause, service_log, wait_for};
 use crate::modules::{self, Input, ModulePlan, PlanError, Until, World, in_background};
-use crate::plan::{PlannedTask, affects, conditions};
+use crate::plan::{PlannedTask, affects, conditions, is_restricted_variable};
 use crate::playbook::Text;
 use crate::playbook::program::TaskStep;
 use crate::protocol::{Change, Done, HostError, HostErrorKind};
@@ -462,14 +462,15 @@ fn facts(input: &Input, planned: &PlannedTask) -> Option<std::collections::BTree
     let var = |(key, value): (&String, &Json)| {
         (key.clone(), Var::data(value.clone(), input.secrets.contains(key)))
     };
-    Some(planned.plan.facts.iter().map(var).collect())
+    let allowed = planned.plan.facts.iter().filter(|(name, _)| !is_restricted_variable(name));
+    Some(allowed.map(var).collect())
 }
 
 /// Facts that a module gives back with its result.
 fn found_facts(outcome: &Outcome) -> std::collections::BTreeMap<String, Var> {
     let facts = outcome.result.get("ansible_facts").and_then(Json::as_object);
     let var = |(name, value): (&String, &Json)| (name.clone(), Var::Plain(value.clone()));
-    facts.into_iter().flatten().map(var).collect()
+    facts.into_iter().flatten().filter(|(name, _)| !is_restricted_variable(name)).map(var).collect()
 }
 
 fn failure(outcome: &Outcome) -> String {

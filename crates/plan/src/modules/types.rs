@@ -13,6 +13,7 @@ pub use super::until::{Until, Wait};
 pub use super::world::World;
 pub(super) use super::world::{odd, path_read};
 use crate::protocol::{Change, Done, Read};
+use crate::template::Trust;
 
 /// One module: an entry of the table.
 #[derive(Debug)]
@@ -73,6 +74,8 @@ pub struct Input {
     pub args: Map<String, Json>,
     /// Names of arguments with a secret in them.
     pub secrets: BTreeSet<String>,
+    /// Names of arguments whose values are trusted; any other may hold data from a host.
+    pub trusted: BTreeSet<String>,
     /// Content of the file that `src` names on the control machine, rendered if it is a template.
     pub content: Option<Bytes>,
     /// The file that `src` names on the control machine, when it is too long to be read whole.
@@ -180,6 +183,11 @@ impl Input {
             let text = if self.secrets.is_empty() { text } else { "has the wrong type".to_owned() };
             PlanError::Failed(if path == "." { text } else { format!("argument `{path}`: {text}") })
         })
+    }
+
+    /// Returns the trust of the argument `key`.
+    pub fn trust(&self, key: &str) -> Trust {
+        if self.trusted.contains(key) { Trust::Trusted } else { Trust::Untrusted }
     }
 
     /// Whether the argument `key` has a secret in it.

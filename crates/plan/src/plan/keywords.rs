@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json};
 
 use crate::playbook::{Setting, Text};
-use crate::template::{Engine, ErrorKind, OMIT, TemplateError, Vars};
+use crate::template::{Engine, ErrorKind, OMIT, TemplateError, Trust, Vars, tagged_unsafe};
 
 /// What a keyword's template can give.
 pub trait Value: Copy {
@@ -92,7 +92,8 @@ pub fn text(
     Ok(Some(rendered.text.trim().to_owned()).filter(|text| !text.is_empty() && text != OMIT))
 }
 
-/// The arguments of a task with those that a template gives as a whole.
+/// The arguments of a task with those that a template gives as a whole. The caller evaluates them
+/// again, so untrusted ones are tagged `!unsafe`.
 pub fn arguments(
     engine: &Engine,
     args: &Map<String, Json>,
@@ -100,15 +101,23 @@ pub fn arguments(
     vars: &Vars,
 ) -> Result<Map<String, Json>, TemplateError> {
     let Some(more) = more else { return Ok(args.clone()) };
-    match engine.evaluate(&Json::String(more.text.clone()), vars)?.value {
-        Json::Object(mut all) => {
-            all.extend(args.clone());
-            Ok(all)
+    let refused = |why: &str| TemplateError {
+        kind: ErrorKind::Other,
+        line: None,
+        message: format!("{}: `{}` {why}", more.mark, more.text),
+    };
+    let (evaluated, trust) = engine.evaluate_with_trust(&more.text.as_str().into(), vars)?;
+    let Json::Object(mut all) = evaluated.value else {
+        return Err(refused("must give a mapping of arguments"));
+    };
+    if trust == Trust::Untrusted {
+        if all.keys().any(|name| name.contains("{{")) {
+            return Err(refused("gives untrusted data with a template in an argument's name"));
         }
-        _ => Err(TemplateError {
-            kind: ErrorKind::Other,
-            line: None,
-            message: format!("{}: `{}` must give a mapping of arguments", more.mark, more.text),
-        }),
+        for value in all.values_mut() {
+            *value = tagged_unsafe(value.take());
+        }
     }
+    all.extend(args.clone());
+    Ok(all)
 }

@@ -6,13 +6,15 @@
 mod affects;
 mod describe;
 pub mod keywords;
+mod restricted;
 mod safety;
 mod task;
 
 pub use affects::{affects, is_cheap, is_of_files, moves_by_itself};
 pub use describe::describe;
+pub use restricted::is_restricted_variable;
 pub use safety::{Danger, check};
-pub use task::{PlannedTask, conditions, prepare};
+pub use task::{PlannedTask, conditions, prepare, prepare_task};
 
 #[cfg(test)]
 mod tests;

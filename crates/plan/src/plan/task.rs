@@ -4,10 +4,14 @@ use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::describe::describe;
+use super::keywords;
+use super::restricted::check_untrusted_name;
 use crate::modules::{Diff, Input, ModulePlan, Spec, Wait};
-use crate::playbook::Text;
+use crate::playbook::{Task, Text};
 use crate::protocol::Change;
-use crate::template::{Engine, ErrorKind, Evaluated, TemplateError, Vars, plain_text};
+use crate::template::{
+    Engine, ErrorKind, Evaluated, TemplateError, Trust, Vars, plain_text, unsafe_content,
+};
 
 /// One task (one item of it) on one host, ready to be walked or shown.
 #[derive(Clone, Debug, Serialize)]
@@ -68,6 +72,22 @@ impl PlannedTask {
     }
 }
 
+/// Renders all arguments of `task`, including those that a template gives as a whole.
+pub fn prepare_task(
+    engine: &Engine,
+    task: &Task,
+    environment: &[Json],
+    vars: &Vars,
+) -> Result<Input, TemplateError> {
+    let args = keywords::arguments(engine, &task.args, task.more_args.as_ref(), vars)?;
+    for (name, value) in &args {
+        if !task.args.contains_key(name) && unsafe_content(value).is_some() {
+            check_untrusted_name(task.module, name)?;
+        }
+    }
+    prepare(engine, task.module, &args, environment, vars, false)
+}
+
 /// Renders a module's arguments. With `partial`, arguments that cannot be rendered yet are left
 /// out: enough to know what to read.
 pub fn prepare(
@@ -81,22 +101,22 @@ pub fn prepare(
     let mut input = Input::default();
     for (key, value) in args {
         let rendered = if spec.expressions.contains(&key.as_str()) {
-            expressions(engine, spec, value, vars)
+            expressions(engine, spec, value, vars).map(|judged| (judged, Trust::Untrusted))
         } else {
-            engine.evaluate(value, vars).map(|evaluated| (evaluated.value, evaluated.secret))
+            engine.evaluate_with_trust(value, vars)
         };
-        // A playbook makes names of variables, too: `"port_{{ item }}": 80`.
-        let name = if spec.any_key && key.contains("{{") {
-            engine.render(key, vars).map(|name| name.text)
-        } else {
-            Ok(key.clone())
-        };
-        match rendered.and_then(|(value, secret)| Ok((name?, value, secret))) {
-            Ok((_, Json::String(text), _)) if text == crate::template::OMIT => {}
-            Ok((name, value, secret)) => {
+        let name = argument_name(engine, spec, key, vars);
+        match rendered.and_then(|(evaluated, trust)| Ok((name?, evaluated, trust))) {
+            Ok((_, evaluated, _)) if evaluated.value == crate::template::OMIT => {}
+            Ok((name, Evaluated { value, secret }, trust)) => {
                 if secret {
                     input.secrets.insert(name.clone());
                 }
+                // Two keys may give the same name: the trust is that of the value that stays.
+                match trust {
+                    Trust::Trusted => input.trusted.insert(name.clone()),
+                    Trust::Untrusted => input.trusted.remove(&name),
+                };
                 input.args.insert(name, value);
             }
             Err(_) if partial => {}
@@ -127,45 +147,82 @@ pub fn prepare(
     Ok(input)
 }
 
+/// Returns the name of the argument `key`. A playbook makes names of variables, too:
+/// `"port_{{ item }}": 80`.
+fn argument_name(
+    engine: &Engine,
+    spec: &Spec,
+    key: &str,
+    vars: &Vars,
+) -> Result<String, TemplateError> {
+    let (name, trust) = if spec.any_key && key.contains("{{") {
+        let (name, trust) = engine.evaluate_with_trust(&key.into(), vars)?;
+        (name.value.as_str().map_or_else(|| name.value.to_string(), str::to_owned), trust)
+    } else {
+        (key.to_owned(), Trust::Trusted)
+    };
+    if trust == Trust::Untrusted {
+        check_untrusted_name(spec, &name)?;
+    }
+    Ok(name)
+}
+
 /// Expressions come as a list of `{expression, truth}`, or with `value` where a value is asked for.
 fn expressions(
     engine: &Engine,
     spec: &Spec,
     value: &Json,
     vars: &Vars,
-) -> Result<(Json, bool), TemplateError> {
-    let texts: Vec<String> = match value {
-        Json::String(text) => vec![text.clone()],
-        Json::Array(items) => items
-            .iter()
-            .map(|item| item.as_str().map_or_else(|| item.to_string(), str::to_owned))
-            .collect(),
-        other => vec![other.to_string()],
-    };
+) -> Result<Evaluated, TemplateError> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let text_of = |item: &Json| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
     let mut secret = false;
     let mut judged = Vec::new();
-    for text in texts {
-        judged.push(if spec.name == "debug" {
-            let evaluated = value_of(engine, &text, vars)?;
-            secret |= evaluated.secret;
-            json!({ "expression": text, "value": evaluated.value })
-        } else {
-            let truth = engine.condition(&text, vars)?;
-            json!({ "expression": text, "truth": truth })
+    for item in items {
+        let text = text_of(item);
+        judged.push(match (unsafe_content(item), spec.name) {
+            (Some(data), "debug") => json!({ "expression": "var", "value": data }),
+            (None, "debug") => {
+                let evaluated = value_of(engine, &text, vars)?;
+                secret |= evaluated.secret;
+                json!({ "expression": text, "value": evaluated.value })
+            }
+            (Some(data), _) => json!({ "expression": text_of(data), "truth": booleans(data)? }),
+            (None, _) => json!({ "expression": text, "truth": engine.condition(&text, vars)? }),
         });
     }
-    Ok((Json::Array(judged), secret))
+    Ok(Evaluated { value: Json::Array(judged), secret })
+}
+
+/// Whether untrusted `data` in the place of conditions is true. Only booleans need no evaluation.
+fn booleans(data: &Json) -> Result<bool, TemplateError> {
+    match data {
+        Json::Bool(truth) => Ok(*truth),
+        Json::Array(items) => items.iter().try_fold(true, |all, item| Ok(booleans(item)? && all)),
+        _ => Err(TemplateError {
+            kind: ErrorKind::Other,
+            line: None,
+            message:
+                "it is untrusted data, such as a host's output, which is never evaluated as an \
+                      expression; write the condition in the task"
+                    .to_owned(),
+        }),
+    }
 }
 
 /// The value of an expression; like Ansible, an undefined variable is shown as such.
 fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
     if text.contains("{{") {
-        // It may be a host's word: it names a variable or is shown, and is never run.
+        // A trusted text that names a variable stands for it. Anything else is shown as it is.
         let is_name =
             |name: &str| name.chars().all(|c| c.is_alphanumeric() || "_.[]'\"".contains(c));
-        let made = engine.evaluate(&text.into(), vars)?;
+        let (made, trust) = engine.evaluate_with_trust(&text.into(), vars)?;
         let name = made.value.as_str().filter(|name| is_name(name) && !made.secret);
-        return Ok(name.and_then(|name| value_of(engine, name, vars).ok()).unwrap_or(made));
+        let named = name.and_then(|name| match trust {
+            Trust::Trusted => value_of(engine, name, vars).ok(),
+            Trust::Untrusted => engine.interpolated(text, vars).ok(),
+        });
+        return Ok(named.unwrap_or(made));
     }
     let evaluated = engine.evaluate(&Json::String(format!("{{{{ {text} }}}}")), vars);
     match evaluated {

@@ -15,11 +15,13 @@ use super::file::{self, TemplateFile};
 use super::filters;
 use super::forgiving::{Wanted, backslashes_kept, forgiving};
 use super::header::{self, Syntax};
+use super::interpolate;
 use super::json::{from_json, mapping, to_json};
 use super::lookups;
 use super::methods;
 use super::scope::{Run, Scope};
 use super::spelling::respelled;
+use super::trust::Trust;
 use super::vars::Vars;
 use crate::yaml::{UNSAFE_KEY, VAULT_KEY};
 
@@ -137,28 +139,59 @@ impl Engine {
         terms: &Json,
         vars: &Vars,
     ) -> Result<Evaluated, TemplateError> {
+        self.lookup_with_trust(name, terms, vars).map(|(evaluated, _)| evaluated)
+    }
+
+    /// Like [`Engine::lookup`], and says whether the items are trusted.
+    pub fn lookup_with_trust(
+        &self,
+        name: &str,
+        terms: &Json,
+        vars: &Vars,
+    ) -> Result<(Evaluated, Trust), TemplateError> {
         let scope = self.scope(vars);
         let items = scope.during("", || lookups::with(&scope, name, terms))?;
-        finish(&scope, Evaluated { value: Json::Array(items), secret: scope.run.is_secret() })
+        let evaluated = Evaluated { value: Json::Array(items), secret: scope.run.is_secret() };
+        finish(&scope, (evaluated, scope.run.trust()))
     }
 
     /// Evaluates every text in `value` that is a template. A text that is one expression and nothing
     /// else (`{{ x }}`) keeps the type of its result, and so does what is in a list or a mapping. A
     /// key that becomes [`OMIT`] is left out. Keys are no templates.
     pub fn evaluate(&self, value: &Json, vars: &Vars) -> Result<Evaluated, TemplateError> {
-        let scope = self.scope(vars);
-        let value = evaluate_json(&scope, value)?;
-        let value = to_json(&value).map_err(|error| scope.run.explain(&error))?;
-        finish(&scope, Evaluated { value, secret: scope.run.is_secret() })
+        self.evaluate_with_trust(value, vars).map(|(evaluated, _)| evaluated)
     }
 
-    /// Whether `expression` holds, as in `when:`; it is written without braces.
+    /// Like [`Engine::evaluate`], and says whether the result is trusted. A caller that evaluates the
+    /// result again, or stores it in a variable, must use this.
+    pub fn evaluate_with_trust(
+        &self,
+        value: &Json,
+        vars: &Vars,
+    ) -> Result<(Evaluated, Trust), TemplateError> {
+        let scope = self.scope(vars);
+        let value = evaluate_json(&scope, value)?;
+        Ok((evaluated(&scope, &value)?, scope.run.trust()))
+    }
+
+    /// Evaluates the expression that the template `text` gives, such as `hostvars['{{ name }}'].port`.
+    /// Untrusted values are only literals in it.
+    pub(crate) fn interpolated(&self, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
+        let scope = self.scope(vars);
+        evaluated(&scope, &interpolate::evaluate(&scope, text)?)
+    }
+
+    /// Whether `expression` holds, as in `when:`; it is written without braces. Where it has some,
+    /// untrusted values between them are only literals in it.
     pub fn condition(&self, expression: &str, vars: &Vars) -> Result<bool, TemplateError> {
         let scope = self.scope(vars);
-        let value = match single_expression(expression.trim()) {
+        // `{{ a }} > {{ b }}` begins and ends like one expression, too.
+        let single = single_expression(expression.trim())
+            .filter(|inner| scope.env.compile_expression(inner).is_ok());
+        let value = match single {
             Some(inner) => evaluate_expression(&scope, inner)?,
             None if expression.contains("{{") || expression.contains("{%") => {
-                evaluate_expression(&scope, &render_text(&scope, expression)?)?
+                interpolate::evaluate(&scope, expression)?
             }
             None => evaluate_expression(&scope, expression)?,
         };
@@ -271,7 +304,10 @@ pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, Templat
         }
         Json::Object(map) => {
             match tagged(map) {
-                Some(Tagged::Unsafe(value)) => return Ok(from_json(value)),
+                Some(Tagged::Unsafe(value)) => {
+                    scope.run.mark_untrusted();
+                    return Ok(from_json(value));
+                }
                 Some(Tagged::Vault(encrypted)) => {
                     return evaluate_json(scope, &Json::String(scope.open_vault(encrypted)?));
                 }
@@ -455,6 +491,12 @@ fn render_once(scope: &Scope, text: &str) -> Result<String, TemplateError> {
     }
     String::from_utf8(output.0)
         .map_err(|_| TemplateError::new(ErrorKind::Other, "the output is not UTF-8"))
+}
+
+/// Converts the result of a finished run.
+fn evaluated(scope: &Scope, value: &Value) -> Result<Evaluated, TemplateError> {
+    let value = to_json(value).map_err(|error| scope.run.explain(&error))?;
+    finish(scope, Evaluated { value, secret: scope.run.is_secret() })
 }
 
 /// `result`, unless something failed that a template tried to hide.

@@ -2,8 +2,8 @@
 //!
 //! An undefined variable is an error, work and output are limited, and templates can not read
 //! anything but what they are given. Variables whose text has templates are rendered when they are
-//! used ([`Vars`]); what came from a host is never taken for a template. A render that looked a
-//! secret up says so.
+//! used ([`Vars`]); what came from a host is never evaluated, and neither is anything made from it
+//! ([`Trust`]). A render that looked a secret up says so.
 //!
 //! What a template may want of the machine that renders it (files, the environment, commands, vault
 //! passwords, the time) it asks an [`Outside`], which its variables carry.
@@ -22,6 +22,7 @@ mod filters;
 mod forgiving;
 mod growing;
 mod header;
+mod interpolate;
 mod json;
 mod lookups;
 mod methods;
@@ -30,6 +31,7 @@ mod pieces;
 mod python;
 mod scope;
 mod spelling;
+mod trust;
 mod vars;
 mod version;
 
@@ -41,6 +43,7 @@ pub use file::TemplateFile;
 pub use header::Syntax;
 pub use outside::{Entry, Outside, Plugin, Request};
 pub use python::{json_text, plain_text};
+pub use trust::{Trust, tagged_unsafe, unsafe_content, with_templates_disabled};
 pub use vars::{HostVars, OtherHosts, Var, Vars};
 
 #[cfg(test)]

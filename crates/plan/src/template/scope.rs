@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use minijinja::machinery::Token;
 use minijinja::value::{Enumerator, Object, Value};
 use minijinja::{Environment, Error};
 use parking_lot::Mutex;
@@ -14,6 +15,8 @@ use super::engine::{evaluate_json, is_template};
 use super::error::{ErrorKind, TemplateError};
 use super::json::from_json;
 use super::outside::Outside;
+use super::pieces::{Piece, pieces};
+use super::trust::Trust;
 use super::vars::{Var, Vars};
 
 /// Most variables that may be in the middle of being rendered for each other.
@@ -28,6 +31,7 @@ pub(super) struct Run {
     /// Where a file has marks of its own: the environment of variables, which have the usual ones.
     pub(super) usual: std::sync::OnceLock<Arc<Environment<'static>>>,
     secret: AtomicBool,
+    untrusted: AtomicBool,
     done: Mutex<HashMap<Key, Value>>,
     active: Mutex<Vec<Key>>,
     failure: Mutex<Option<TemplateError>>,
@@ -69,6 +73,16 @@ impl Run {
     /// Whether a secret was looked up.
     pub(super) fn is_secret(&self) -> bool {
         self.secret.load(Ordering::Relaxed)
+    }
+
+    /// Records that untrusted data was read.
+    pub(super) fn mark_untrusted(&self) {
+        self.untrusted.store(true, Ordering::Relaxed);
+    }
+
+    /// The trust of the result: that of the least trusted thing that was read.
+    pub(super) fn trust(&self) -> Trust {
+        if self.untrusted.load(Ordering::Relaxed) { Trust::Untrusted } else { Trust::Trusted }
     }
 
     /// The failure that no template may hide, and why a variable counted as undefined.
@@ -124,9 +138,34 @@ impl Scope {
         done
     }
 
-    /// Whether the text that is rendered now has `part` in it as it is.
-    pub(super) fn is_in_source(part: &str) -> bool {
-        OPEN.with_borrow(|open| open.last().is_some_and(|(_, source)| source.contains(part)))
+    /// Does `work` in a run of its own, to learn the trust of its result alone.
+    pub(super) fn traced<T>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, TemplateError>,
+    ) -> Result<(T, Trust), TemplateError> {
+        let scope = Self { run: Arc::default(), ..self.clone() };
+        let result = work(&scope);
+        if scope.run.is_secret() {
+            self.run.mark_secret();
+        }
+        if scope.run.trust() == Trust::Untrusted {
+            self.run.mark_untrusted();
+        }
+        scope.run.failure().map_or(result, Err).map(|value| (value, scope.run.trust()))
+    }
+
+    /// Whether `text` is a whole string literal, spelled without escapes, of the text being rendered.
+    pub(super) fn is_literal_in_source(text: &str) -> bool {
+        let is_it = |piece: &Piece<'_>| matches!(piece.token, Token::Str(own) if own == text);
+        OPEN.with_borrow(|open| {
+            open.last().is_some_and(|(scope, source)| {
+                let has_it = |is_expression| {
+                    pieces(source, is_expression, scope.env.syntax())
+                        .is_some_and(|pieces| pieces.iter().any(is_it))
+                };
+                has_it(true) || has_it(false)
+            })
+        })
     }
 
     /// The text that `ansible-vault` encrypted; what comes of it is a secret.
@@ -145,6 +184,9 @@ impl Scope {
         let var = self.vars.get(name);
         if var.is_some_and(Var::is_secret) {
             self.run.mark_secret();
+        }
+        if var.is_some_and(|var| var.trust() == Trust::Untrusted) {
+            self.run.mark_untrusted();
         }
         match (var, name) {
             (Some(Var::Template(json) | Var::Sensitive { value: json, template: true }), _)
@@ -304,6 +346,8 @@ impl Object for Scope {
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
+        // Hosts choose the names of their facts.
+        self.run.mark_untrusted();
         Enumerator::Values(self.vars.names().into_iter().map(Value::from).collect())
     }
 }
@@ -326,6 +370,8 @@ impl Object for Hosts {
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
+        // `add_host` may have taken a name from a host.
+        self.0.run.mark_untrusted();
         Enumerator::Values(self.0.vars.host_names().into_iter().map(Value::from).collect())
     }
 }

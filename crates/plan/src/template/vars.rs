@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
+use super::engine::is_template;
 use super::outside::Outside;
+use super::trust::Trust;
 use crate::secret::Secret;
 
 /// A variable.
 #[derive(Clone, PartialEq)]
 pub enum Var {
-    /// Written by a person: texts in it may be templates and are rendered when the variable is used.
+    /// Trusted: written by a person. Texts in it may be templates and are rendered when the variable is used.
     Template(Json),
-    /// Data, never rendered: facts, results, whatever came from a host.
+    /// Untrusted data, never evaluated: facts, results, and whatever was made from them.
     Plain(Json),
     /// A secret's text, never rendered; using it marks the output as secret.
     Secret(Secret),
@@ -35,6 +37,25 @@ impl Var {
             Json::String(text) if secret => Self::Secret(Secret::new(text)),
             value if secret => Self::Sensitive { value, template: false },
             value => Self::Plain(value),
+        }
+    }
+
+    /// An evaluated value, which is never rendered again but keeps the trust of its sources.
+    pub fn derived(value: Json, secret: bool, trust: Trust) -> Self {
+        if trust == Trust::Trusted && !secret && !is_template(&value) {
+            Self::Template(value)
+        } else {
+            Self::data(value, secret)
+        }
+    }
+
+    /// Whether the variable's own text is trusted; its templates may still read untrusted data.
+    pub(super) fn trust(&self) -> Trust {
+        match self {
+            Self::Template(_) | Self::Sensitive { template: true, .. } => Trust::Trusted,
+            Self::Plain(_) | Self::Secret(_) | Self::Sensitive { .. } | Self::Unknown => {
+                Trust::Untrusted
+            }
         }
     }
 

@@ -126,6 +126,8 @@ pub(super) fn with_missing_plugin(
         for (name, value) in Args::new(Vec::new(), named).all_named()? {
             options.insert(name, to_json(&value)?);
         }
+        // A plugin may read anything.
+        current()?.run.mark_untrusted();
         let given = outside.plugin(kind, &called, &arguments, &options).map_err(invalid)?;
         Ok::<_, Error>(from_json(&given))
     };

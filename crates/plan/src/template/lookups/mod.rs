@@ -59,6 +59,22 @@ const LOOKUPS: [(&str, Lookup); 24] = [
     ("vars", outer::vars),
 ];
 
+/// Lookups whose results come from their terms or from variables alone. What any other gives is
+/// untrusted: a file may have been fetched from a host, and a command may ask one.
+const KEEP_TRUST: [&str; 11] = [
+    "dict",
+    "flattened",
+    "indexed_items",
+    "items",
+    "list",
+    "nested",
+    "random_choice",
+    "sequence",
+    "subelements",
+    "together",
+    "vars",
+];
+
 pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function("lookup", |name: &str, terms: Rest<Value>, named: Kwargs| {
         let want_list = named.get::<Option<bool>>("wantlist")?.unwrap_or(false);
@@ -106,7 +122,7 @@ fn ask(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>
 /// A term; a text with a template that its author wrote right into the expression is rendered.
 fn written(scope: &Scope, term: Value) -> Result<Value, Error> {
     match term.as_str() {
-        Some(text) if text.contains("{{") && Scope::is_in_source(text) => {
+        Some(text) if text.contains("{{") && Scope::is_literal_in_source(text) => {
             let rendered = render_text(scope, text).map_err(|error| invalid(error.message))?;
             Ok(Value::from(rendered))
         }
@@ -117,6 +133,9 @@ fn written(scope: &Scope, term: Value) -> Result<Value, Error> {
 fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
     let prefixes = ["ansible.builtin.", "community.general."];
     let short = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
+    if !KEEP_TRUST.contains(&short) {
+        call.scope.run.mark_untrusted();
+    }
     if let Some((_, lookup)) = LOOKUPS.iter().find(|(known, _)| *known == short) {
         let found = lookup(call, args)?;
         args.end()?;

@@ -1,0 +1,144 @@
+//! Expressions that contain templates, such as `when: "{{ result.stdout }} > 5"`.
+//!
+//! Such a text is evaluated twice: the template first, then the expression that it gives. Trusted
+//! values become part of that expression. Untrusted values only ever become literals in it.
+
+use std::fmt::Write as _;
+
+use minijinja::machinery::Token;
+use minijinja::value::{Value, ValueKind};
+use serde_json::Value as Json;
+
+use super::engine::{evaluate_expression, render_text};
+use super::error::{ErrorKind, TemplateError};
+use super::json::to_json;
+use super::pieces::{Change, changed, pieces};
+use super::scope::Scope;
+use super::trust::Trust;
+use super::vars::Var;
+
+/// Surrounds the number of an operand while the rest of the text is rendered.
+const MARKER: char = '\u{f8ff}';
+
+/// Evaluates the expression that the template `text` gives.
+pub(super) fn evaluate(scope: &Scope, text: &str) -> Result<Value, TemplateError> {
+    let mut expression = Expression { scope: scope.clone(), source: String::new() };
+    if let Some((skeleton, operands)) = split(scope, text) {
+        // `{% if %}` only chooses among the author's texts, whatever its condition reads.
+        for (index, part) in render_text(scope, &skeleton)?.split(MARKER).enumerate() {
+            let operand = part.parse().ok().and_then(|number: usize| operands.get(number));
+            if let Some(operand) = operand.filter(|_| index % 2 == 1) {
+                let (value, trust) = scope.traced(|scope| evaluate_expression(scope, operand))?;
+                expression.push(&value, trust, operand)?;
+            } else {
+                expression.source.push_str(part);
+            }
+        }
+    } else {
+        let (whole, trust) = scope.traced(|scope| render_text(scope, text))?;
+        expression.push(&Value::from(whole), trust, text)?;
+    }
+    evaluate_expression(&expression.scope, &expression.source)
+}
+
+/// Returns `text` with a marker in the place of each `{{ … }}`, and the expressions that were there.
+/// Returns `None` if `text` has statements other than `if`, which may define names or write output.
+fn split<'a>(scope: &Scope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
+    if text.contains(MARKER) {
+        return None;
+    }
+    let pieces = pieces(text, false, scope.env.syntax())?;
+    let (mut operands, mut changes) = (Vec::new(), Vec::new());
+    let mut start = 0;
+    for (piece, next) in pieces.iter().zip(pieces.iter().skip(1)) {
+        match (&piece.token, &next.token) {
+            (Token::BlockStart, Token::Ident("if" | "elif" | "else" | "endif")) => {}
+            (Token::BlockStart, _) | (Token::VariableStart, Token::VariableEnd) => return None,
+            (Token::VariableStart, _) => start = next.start,
+            (_, Token::VariableEnd) => {
+                let marker = format!("'{MARKER}{}{MARKER}'", operands.len());
+                operands.push(text.get(start..piece.end)?);
+                changes.push(Change { start, end: piece.end, text: marker });
+            }
+            _ => {}
+        }
+    }
+    Some((changed(text, changes).unwrap_or_else(|| text.to_owned()), operands))
+}
+
+/// An expression that is being assembled, and the variables that it is evaluated with.
+struct Expression {
+    scope: Scope,
+    source: String,
+}
+
+impl Expression {
+    /// Appends `value`, which the template `origin` gave.
+    fn push(&mut self, value: &Value, trust: Trust, origin: &str) -> Result<(), TemplateError> {
+        let text = if value.is_none() { String::new() } else { value.to_string() };
+        if trust == Trust::Trusted {
+            self.source.push_str(&text);
+        } else if ends_inside_string(&self.source) {
+            push_escaped(&mut self.source, &text);
+        } else if is_scalar_literal(text.trim()) {
+            self.source.push_str(text.trim());
+        } else {
+            let data = match value.kind() {
+                ValueKind::String => serde_json::from_str(&text).ok(),
+                _ => to_json(value).ok(),
+            };
+            self.push_variable(data.ok_or_else(|| refusal(origin))?);
+        }
+        Ok(())
+    }
+
+    /// Appends a reference to a new variable that holds `data`.
+    fn push_variable(&mut self, data: Json) {
+        let name = format!("_operand_{}", self.source.len());
+        self.source.extend([" ", &name, " "]);
+        self.scope.vars.set(name, Var::Plain(data));
+    }
+}
+
+fn refusal(origin: &str) -> TemplateError {
+    let message = format!(
+        "`{origin}` gives untrusted text, such as a host's output, which is never evaluated as an \
+         expression; use the variable without braces, as in `result.stdout | int > 5`"
+    );
+    TemplateError::new(ErrorKind::Other, message)
+}
+
+/// Whether `source` ends between the quotes of a string literal.
+fn ends_inside_string(source: &str) -> bool {
+    let mut open = None;
+    let mut chars = source.chars();
+    while let Some(each) = chars.next() {
+        match (open, each) {
+            (Some(_), '\\') => drop(chars.next()),
+            (Some(quote), _) if quote == each => open = None,
+            (None, '\'' | '"') => open = Some(each),
+            _ => {}
+        }
+    }
+    open.is_some()
+}
+
+/// Appends `text` as the content of a string literal. Braces are escaped like quotes, because a
+/// template that is written in a lookup's term is rendered.
+fn push_escaped(source: &mut String, text: &str) {
+    for each in text.chars() {
+        if each.is_ascii() && !each.is_ascii_alphanumeric() {
+            // Writing to a string cannot fail.
+            let _ = write!(source, "\\u{:04x}", u32::from(each));
+        } else {
+            source.push(each);
+        }
+    }
+}
+
+/// Whether `text` is empty, a decimal number or a boolean.
+fn is_scalar_literal(text: &str) -> bool {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    matches!(text, "" | "true" | "True" | "false" | "False")
+        || text.strip_prefix('-').unwrap_or(text).splitn(2, '.').all(is_digits)
+}

@@ -1,0 +1,38 @@
+//! The difference between what a playbook's author wrote and what came from elsewhere.
+
+use serde_json::{Map, Value as Json};
+
+use super::engine::is_template;
+use crate::yaml::UNSAFE_KEY;
+
+/// Whether a value may be evaluated as code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trust {
+    /// The value was made only of text from playbooks, inventories and the command line.
+    Trusted,
+    /// Data had a part in the value: a result, a fact, a lookup, or text tagged `!unsafe`.
+    Untrusted,
+}
+
+/// Tags `value` as `!unsafe`: evaluating the result gives `value` unchanged, as untrusted data.
+pub fn tagged_unsafe(value: Json) -> Json {
+    Json::Object(Map::from_iter([(UNSAFE_KEY.to_owned(), value)]))
+}
+
+/// Returns the content of a value that is tagged `!unsafe`.
+pub fn unsafe_content(value: &Json) -> Option<&Json> {
+    value.as_object().filter(|map| map.len() == 1)?.get(UNSAFE_KEY)
+}
+
+/// Tags every string in `value` that looks like a template as `!unsafe`, so that data from a host can
+/// be written into an inventory. Everything else keeps its shape.
+pub fn with_templates_disabled(value: Json) -> Json {
+    match value {
+        Json::Array(items) => items.into_iter().map(with_templates_disabled).collect(),
+        Json::Object(map) => Json::Object(
+            map.into_iter().map(|(key, item)| (key, with_templates_disabled(item))).collect(),
+        ),
+        text if is_template(&text) => tagged_unsafe(text),
+        other => other,
+    }
+}
