@@ -1,4 +1,4 @@
-//! K3s on lab hosts, as the script `tests/k3s/fake_k3s.py` plays it.
+//! K3s on lab hosts, as the Python package `tests/k3s/fake_k3s` plays it.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -34,10 +34,10 @@ impl<'a> Release<'a> {
         let python = |text: &str| Value::from(text).to_string();
         let home = python(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/k3s"));
         let tls = self.tls.map_or("None".to_owned(), |tls| python(&tls.to_string_lossy()));
-        let (version, broken) = (python(self.version), u8::from(self.broken));
+        let (version, broken) = (python(self.version), if self.broken { "True" } else { "False" });
         let text = format!(
-            "#!/usr/bin/python3 -SE\nimport sys\nsys.path[0] = {home}\nimport fake_k3s as k3s\n\
-             k3s.VERSION, k3s.TLS, k3s.BROKEN = {version}, {tls}, {broken}\nk3s.main()\n"
+            "#!/usr/bin/python3 -SE\nimport sys\nsys.path[0] = {home}\nfrom fake_k3s import main, release\n\
+             release.VERSION, release.TLS, release.BROKEN = {version}, {tls}, {broken}\nmain()\n"
         );
         let directory = path.parent().expect("a directory");
         std::fs::create_dir_all(directory).expect("a directory");

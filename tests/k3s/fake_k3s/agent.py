@@ -1,0 +1,42 @@
+"""`k3s agent`."""
+
+import json
+import os
+import time
+
+from .bootstrap import check_token, cluster_at, password_of
+from .files import write
+from .log import fatal, log
+from .nodes import register
+from .service import come_up, live
+from .settings import token_of
+from .state import Json, State
+
+
+def agent(config: Json) -> None:
+    """Wait for a server, register the node, then run until terminated."""
+    data_dir, name = config["data-dir"], config["node-name"]
+    if "server" not in config:
+        fatal("Error: --server is required")
+    token = token_of(config)
+    waiting = True
+    while waiting:
+        with State() as state:
+            cluster = cluster_at(state, config["server"])
+            if cluster:
+                if cluster.get("agent_password") != password_of(token):
+                    check_token(cluster, token)
+                state["alive"][name] = os.getpid()
+                write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps({"cluster": cluster["ca_hash"]}))
+                waiting = not register(cluster, config, "agent")
+                reason = "Node password rejected, duplicate hostname or contents of '/etc/rancher/node/password' may not match server node-passwd entry, try enabling a unique node name with the --with-node-id flag"
+            else:
+                reason = f"Get {config['server']}/v1-k3s/config: connect: connection refused"
+        if waiting:
+            log("info", f"Waiting to retrieve agent configuration; server is not ready: {reason}")
+            time.sleep(0.5)
+    assert cluster
+    write(f"{data_dir}/agent/server-ca.crt", cluster["ca"])
+    log("info", "k3s agent is up and running")
+    come_up()
+    live(lambda state: True)

@@ -1,0 +1,98 @@
+"""Tokens and certificate authorities, and how a server founds or joins a cluster."""
+
+import binascii
+import hashlib
+import os
+import re
+from typing import Any
+
+from .files import CERTIFICATES, read, write
+from .log import fatal, log
+from .state import Json, alive, quorum
+
+AUTHORITIES = ["server-ca", "client-ca", "request-header-ca", "etcd/peer-ca", "etcd/server-ca"]
+# Settings that must be equal on all servers.
+CRITICAL = ["cluster-cidr", "service-cidr", "flannel-backend", "disable-network-policy", "secrets-encryption"]
+
+
+def password_of(token: str) -> str:
+    """Return the password of a token in the short or the secure (`K10...`) format."""
+    return token.split("::")[1].split(":")[-1] if token.startswith("K10") else token
+
+
+def hash_of(ca: str) -> str:
+    """Return the CA hash used in tokens: that of the file, or of the root if the file is a chain."""
+    blocks = re.findall(r"BEGIN CERTIFICATE-----(.*?)-----END", ca, re.S)
+    return hashlib.sha256(binascii.a2b_base64(blocks[1]) if blocks[1:] else ca.encode()).hexdigest()
+
+
+def ca_hash(data_dir: str) -> str:
+    """Return the hash of the server CA in a data directory."""
+    return hash_of(read(f"{data_dir}/server/tls/server-ca.crt"))
+
+
+def check_token(cluster: Json, token: str) -> None:
+    """Exit unless the token belongs to the cluster."""
+    if token.startswith("K10"):
+        if token[3:67] != hash_of(cluster["ca"]):
+            fatal(f"Error: preparing server: token CA hash does not match the Cluster CA certificate hash: {token[3:67]} != {hash_of(cluster['ca'])}")
+    if password_of(token) != cluster["password"]:
+        fatal("Error: preparing server: failed to bootstrap cluster data: bootstrap data already found and encrypted with different token")
+
+
+def cluster_at(state: Json, url: str) -> Json | None:
+    """Return the cluster at a server URL, if that server is running and has a quorum."""
+    address = re.match(r"https://([^:/]+):6443$", url)
+    if not address:
+        fatal(f"Error: only https:// URLs are supported, invalid scheme: {url}")
+    for cluster in state["clusters"].values():
+        for member in cluster["members"]:
+            if member["address"] == address[1] and alive(state, member["node"]) and quorum(state, cluster):
+                return cluster
+        # Servers that keep no store are no members.
+        for node in cluster["nodes"].values():
+            name, is_server = node["metadata"]["name"], "node-role.kubernetes.io/control-plane" in node["metadata"]["labels"]
+            if is_server and (cluster["external"] or quorum(state, cluster)) and node["status"]["addresses"][0]["address"] == address[1] and alive(state, name):
+                return cluster
+    return None
+
+
+def own_cluster(state: Json, data_dir: str) -> Any:
+    """Return the cluster of a data directory, or None. Clusters are keyed by the hash of their first CA."""
+    own = ca_hash(data_dir)
+    return state["clusters"].get(state.get("first_ca", {}).get(own, own))
+
+
+def found(state: Json, config: Json, token: str, data_dir: str, external: str | None = None) -> Json:
+    """Create a new cluster, and its CAs unless they exist."""
+    if token.startswith("K10"):
+        fatal("Error: preparing server: a new cluster has no CA that this token could name")
+    ca = f"{data_dir}/server/tls/server-ca.crt"
+    if not os.path.exists(ca) and os.path.exists(CERTIFICATES + ".ca"):
+        for name in AUTHORITIES:
+            write(f"{data_dir}/server/tls/{name}.crt", read(CERTIFICATES + ".ca"))
+            write(f"{data_dir}/server/tls/{name}.key", read(CERTIFICATES + ".ca-key"))
+        write(f"{data_dir}/server/tls/service.key", "of service accounts")
+    if not os.path.exists(ca):
+        write(ca, f"-----BEGIN CERTIFICATE-----\n{os.urandom(16).hex()}\n-----END CERTIFICATE-----\n")
+    cluster: Json = {
+        "ca_hash": ca_hash(data_dir), "ca": read(ca), "password": password_of(token), "external": external, "members": [], "nodes": {},
+        "passwords": {}, "critical": {key: config.get(key) for key in CRITICAL},
+    }
+    state["clusters"][cluster["ca_hash"]] = cluster
+    state["founded"] = state.get("founded", 0) + 1
+    return cluster
+
+
+def join(state: Json, config: Json, token: str, data_dir: str) -> Json:
+    """Bootstrap from the server in the configuration, and return its cluster."""
+    cluster = cluster_at(state, config["server"])
+    if cluster is None:
+        fatal(f"Error: failed to get CA certs: Get \\\"{config['server']}/cacerts\\\": dial tcp: connect: connection refused")
+    check_token(cluster, token)
+    for key in CRITICAL:
+        if config.get(key) != cluster["critical"].get(key):
+            log("warning", f"critical configuration mismatched: {key}")
+            fatal("Error: preparing server: failed to bootstrap cluster data: failed to validate server configuration: critical configuration value mismatch between servers")
+    write(f"{data_dir}/server/tls/server-ca.crt", cluster["ca"])
+    return cluster

@@ -1,0 +1,100 @@
+"""`k3s kubectl`."""
+
+import json
+import sys
+
+from .arguments import option
+from .bootstrap import own_cluster
+from .etcd import grow_logs
+from .files import DEFAULT_DATA_DIR, ROOT, read, write
+from .nodes import readiness
+from .state import State, alive, local_nodes, quorum
+
+
+def kubectl(args: list[str]) -> None:
+    """Run one kubectl command against the cluster's state."""
+    kubeconfig = option(args, "--kubeconfig")
+    base = DEFAULT_DATA_DIR
+    rest = [arg for arg in args if not arg.startswith("--") and arg != kubeconfig]
+    namespace = "--namespace" in args or "-n" in rest
+    if namespace:
+        rest = [arg for arg in rest if arg not in ("-n", "kube-system")]
+    if not any(arg.startswith("--cache-dir") for arg in args) and "--raw" not in args:
+        write(ROOT + "/root/.kube/cache/discovery", "what it learned of the API")
+    with State() as state:
+        if kubeconfig.endswith("kubelet.kubeconfig"):
+            cluster = state["clusters"].get(json.loads(read(kubeconfig))["cluster"])
+            pid = None
+        else:
+            cluster = own_cluster(state, base)
+            mine = local_nodes(state)
+            pid = bool(mine)
+        apis = [node for node in cluster["nodes"] if alive(state, node) and node not in state.get("no_api", [])] if cluster else []
+        silent = "/db/info" not in args and pid is not None and not apis
+        if cluster is None or pid is False or silent or (cluster["members"] and not quorum(state, cluster)):
+            print("The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?", file=sys.stderr)
+            sys.exit(1)
+        for node in cluster["nodes"].values():
+            name = node["metadata"]["name"]
+            conditions = [readiness(cluster, name, alive(state, name))]
+            if node["metadata"]["annotations"]:
+                conditions.append({"type": "EtcdIsVoter", "status": "True", "message": "Node is a voting member of the etcd cluster"})
+            node["status"]["conditions"] = conditions
+        if "--raw" in args:
+            raw = [arg for arg in rest if arg.startswith("/")][0]
+            if raw == "/db/info":
+                if not cluster["members"]:
+                    print("Error from server (BadRequest): etcd datastore disabled", file=sys.stderr)
+                    sys.exit(1)
+                members = [{**one, "peerURLs": [f"https://{one['address']}:2380"], "clientURLs": [f"https://{one['address']}:2379"]} for one in cluster["members"]]
+                print(json.dumps({"members": members}))
+            elif raw.startswith("/api/v1/nodes?"):
+                print(json.dumps({"metadata": {}, "items": list(cluster["nodes"].values())}))
+            else:
+                name = raw.rsplit("/", 1)[1]
+                if name not in cluster["nodes"]:
+                    print(f'Error from server (NotFound): nodes "{name}" not found', file=sys.stderr)
+                    sys.exit(1)
+                print(json.dumps(cluster["nodes"][name]))
+        elif rest[:2] == ["get", "nodes"]:
+            print("\n".join(cluster["nodes"]))
+        elif rest == ["get"] and "--filename=-" in args:
+            found = cluster.get("secrets", {}).get(json.load(sys.stdin)["metadata"]["name"])
+            print(json.dumps(found) if found else "", end="")
+        elif rest[:1] == ["apply"]:
+            given = json.load(sys.stdin)
+            cluster.setdefault("secrets", {})[given["metadata"]["name"]] = given
+            print(f"secret/{given['metadata']['name']} configured")
+        elif rest[:2] == ["delete", "node"]:
+            name = rest[2]
+            if cluster["nodes"].pop(name, None):
+                # Its unit would start it again, to join anew or to found a cluster.
+                if any(one["node"] == name for one in cluster["members"]) and alive(state, name):
+                    state["removed_running"] = name
+                cluster["electing"] = [one["node"] for one in cluster["members"][:1]] == [name]
+                cluster["members"] = [one for one in cluster["members"] if one["node"] != name]
+                print(f'node "{name}" deleted')
+        elif rest[:2] == ["delete", "secret"]:
+            # The first member leads: once it is gone, nothing is written until there is another leader.
+            if cluster.pop("electing", False):
+                sys.exit("Unable to connect to the server: net/http: request canceled")
+            for secret in rest[2:]:
+                if cluster["passwords"].pop(secret.removesuffix(".node-password.k3s"), None):
+                    print(f'secret "{secret}" deleted')
+        elif rest[:1] == ["delete"] and rest[1] in ("cronjobs,jobs", "addons.k3s.cattle.io"):
+            cluster["deleted"] = cluster.get("deleted", []) + [[arg for arg in args if arg in rest or arg.startswith("--selector")]]
+            print(f"{rest[1]} deleted")
+        elif rest[:2] == ["create", "configmap"]:
+            cluster.setdefault("configmaps", []).append(rest[2])
+            grow_logs(state, cluster)
+            print(f"configmap/{rest[2]} created")
+        elif rest[:2] == ["get", "configmaps"]:
+            print("\n".join(cluster.get("configmaps", [])))
+        elif rest[0] in ("drain", "cordon", "uncordon"):
+            spec = cluster["nodes"][rest[1]].setdefault("spec", {})
+            spec["unschedulable"] = rest[0] != "uncordon"
+            cluster["drained"] = cluster.get("drained", []) + [rest[1]] * (rest[0] == "drain")
+            print(f"node/{rest[1]} {rest[0]}ed")
+        else:
+            print(f"the fake has no {rest}", file=sys.stderr)
+            sys.exit(1)

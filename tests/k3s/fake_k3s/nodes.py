@@ -1,0 +1,76 @@
+"""Kubernetes Node objects: registration, node passwords and readiness."""
+
+import os
+import time
+
+from . import release
+from .files import ROOT, read, write
+from .settings import option_list
+from .state import Json
+
+
+def is_unlabelled() -> bool:
+    """Return whether to play a server that has just joined, which K3s has not labelled yet."""
+    return os.path.exists(ROOT + "/fake-k3s-unlabelled")
+
+
+def node_object(config: Json, role: str) -> Json:
+    """Return the Node object of a server or an agent."""
+    name, labels = config["node-name"], {}
+    if role == "server" and not config.get("disable-apiserver") and not is_unlabelled():
+        labels["node-role.kubernetes.io/control-plane"] = "true"
+    for label in option_list(config.get("node-label", [])):
+        key, _, value = label.partition("=")
+        labels[key] = value
+    taints = []
+    for taint in option_list(config.get("node-taint", [])):
+        pair, _, effect = taint.rpartition(":")
+        key, _, value = pair.partition("=")
+        taints.append({"key": key, "value": value, "effect": effect})
+    return {
+        "metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z", "labels": labels, "annotations": {}},
+        "spec": {"taints": taints},
+        "status": {
+            "addresses": [{"type": "InternalIP", "address": config["node-ip"]}],
+            "conditions": [],
+            "nodeInfo": {"kubeletVersion": release.VERSION, "osImage": "Fake", "kernelVersion": "6.1"},
+        },
+    }
+
+
+def node_password(node: str) -> str:
+    """Return the password that proves this node's identity, creating it if needed."""
+    path = f"{ROOT}/etc/rancher/node/password"
+    if not os.path.exists(path):
+        write(path, os.urandom(16).hex() + "\n")
+    return read(path).strip()
+
+
+def register(cluster: Json, config: Json, role: str, member: str | None = None) -> bool:
+    """Register this node, and return whether the cluster accepted its password."""
+    name = config["node-name"]
+    password = node_password(name)
+    known = cluster["passwords"].setdefault(name, password) == password
+    if not known and role == "agent":
+        return False
+    node = node_object(config, role)
+    if member and not is_unlabelled():
+        node["metadata"]["labels"]["node-role.kubernetes.io/etcd"] = "true"
+        node["metadata"]["annotations"] = {"etcd.k3s.cattle.io/node-name": member, "etcd.k3s.cattle.io/node-address": config["node-ip"]}
+    # When the kubelet started, and whether the node was already registered.
+    cluster.setdefault("kubelets", {})[name] = [time.time(), name in cluster["nodes"]]
+    cluster["nodes"][name] = node
+    return known
+
+
+def readiness(cluster: Json, name: str, is_up: bool) -> Json:
+    """Return a node's Ready condition. After a start it is briefly stale, then False, then True."""
+    start, was_known = cluster["kubelets"][name]
+    status, message, told = "True", "kubelet is posting ready status", start + 1
+    if not is_up:
+        status, message = "Unknown", "Kubelet stopped posting node status."
+    elif was_known and time.time() < start + 0.3:
+        told = start - 60
+    elif time.time() < start + 0.6:
+        status, message = "False", "PLEG is not healthy: pleg has yet to be successful"
+    return {"type": "Ready", "status": status, "message": message, "lastHeartbeatTime": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(told))}

@@ -1,0 +1,112 @@
+"""`k3s server`."""
+
+import base64
+import json
+import os
+import time
+
+from . import release
+from .api import serve_api
+from .bootstrap import ca_hash, check_token, found, join, own_cluster, password_of
+from .etcd import add_member, from_shelf, start_etcd
+from .files import CERTIFICATES, read, write
+from .log import fatal, log
+from .nodes import register
+from .secrets_encrypt import take_keys
+from .service import come_up, listen, live
+from .settings import token_of
+from .state import Json, State, quorum
+from .supervisor import supervise
+
+
+def server(config: Json) -> None:
+    """Found, join or resume a cluster, then serve until terminated."""
+    data_dir, name = config["data-dir"], config["node-name"]
+    db = f"{data_dir}/server/db"
+    token = token_of(config)
+    member = None
+    with State() as state:
+        if os.path.isdir(f"{db}/etcd/member/wal"):
+            cluster = own_cluster(state, data_dir)
+            own = read(f"{db}/etcd/name").strip()
+            found_members = [one for one in cluster["members"] if one["name"] == own]
+            if not found_members:
+                cluster = from_shelf(state, own) or cluster
+                found_members = [one for one in cluster["members"] if one["name"] == own]
+            if not found_members:
+                fatal(f"Error: this server is not a member of the etcd cluster. Found {[one['name'] for one in cluster['members']]}, expect: {own}")
+            if token and password_of(token) != cluster["password"]:
+                fatal("Error: preparing server: failed to bootstrap cluster data: bootstrap data already found and encrypted with different token")
+            if token and config.get("server") and "tls" in cluster:
+                check_token(cluster, token)
+            member = found_members[0]
+        elif config.get("datastore-endpoint"):
+            endpoint = config["datastore-endpoint"]
+            clusters = [one for one in state["clusters"].values() if one["external"] == endpoint]
+            cluster = clusters[0] if clusters else found(state, config, token, data_dir, endpoint)
+            check_token(cluster, token)
+            write(f"{data_dir}/server/tls/server-ca.crt", cluster["ca"])
+        elif config.get("disable-etcd"):
+            if not config.get("server"):
+                fatal("Error: invalid flag use; --server is required with --disable-etcd")
+            cluster = join(state, config, token, data_dir)
+        elif config.get("cluster-init") and not config.get("server"):
+            # From SQLite the cluster goes on with its CA and its nodes.
+            cluster = own_cluster(state, data_dir) if os.path.exists(f"{db}/state.db") else None
+            cluster = cluster or found(state, config, token, data_dir)
+            member = add_member(state, cluster, config, db)
+            if os.path.exists(f"{db}/state.db"):
+                os.rename(f"{db}/state.db", f"{db}/state.db.migrated")
+        elif config.get("server"):
+            if not token:
+                fatal("Error: token is required to join a cluster")
+            cluster = join(state, config, token, data_dir)
+            member = add_member(state, cluster, config, db)
+        else:
+            # K3s alone: SQLite.
+            fresh = not os.path.exists(f"{db}/state.db")
+            cluster = found(state, config, token or os.urandom(16).hex(), data_dir) if fresh else own_cluster(state, data_dir)
+            write(f"{db}/state.db", "sqlite")
+        if os.path.exists(f"{db}/reset-flag"):
+            cluster["passwords"].pop(name, None)
+            os.remove(f"{db}/reset-flag")
+        cluster["agent_password"] = read(config["agent-token-file"]).strip() if "agent-token-file" in config else None
+        take_keys(state, cluster, config, data_dir, not cluster["nodes"])
+        if member:
+            start_etcd(cluster, member)
+        hash_ = cluster["ca_hash"]
+        for file, text in cluster.get("tls", {}).items():
+            write(f"{data_dir}/server/tls/{file}", text)
+        write(f"{data_dir}/server/token", f"K10{ca_hash(data_dir)}::server:{cluster['password']}\n")
+        state["alive"][name] = os.getpid()
+        state["no_api"] = [node for node in state.get("no_api", []) if node != name] + [name] * bool(config.get("disable-apiserver"))
+        write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps({"cluster": hash_}))
+        # A server's own password is compared with its own file; what the cluster knows of it is only warned about.
+        if not register(cluster, config, "server", member and member["name"]):
+            log("warning", f"error ensuring node password secret for pre-validated node '{name}': hash does not match")
+    data = lambda name: base64.b64encode(read(f"{release.TLS}/{name}").encode()).decode()
+    user = {"client-certificate-data": data("client.crt"), "client-key-data": data("client.key")} if release.TLS else {"client-key-data": "U0VDUkVU"}
+    kubeconfig = {
+        "apiVersion": "v1", "kind": "Config", "current-context": "default",
+        "clusters": [{"name": "default", "cluster": {"server": "https://127.0.0.1:6443", "certificate-authority-data": data("ca.crt") if release.TLS else "Q0E="}}],
+        "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
+        "users": [{"name": "default", "user": user}],
+    }
+    write(config["write-kubeconfig"], json.dumps(kubeconfig))
+    ports = [2379] if member else []
+    if release.TLS:
+        serve_api((config["node-ip"], 6443), hash_)
+    elif os.path.exists(CERTIFICATES + ".key"):
+        supervise(config["node-ip"], name, data_dir, password_of(token) if token else cluster["password"])
+    else:
+        ports.append(6443)
+    listen(config["node-ip"], ports)
+    # READY only as a voter with a quorum: a lone server of three blocks here.
+    while True:
+        with State() as state:
+            if member is None or quorum(state, state["clusters"][hash_]):
+                break
+        time.sleep(0.1)
+    log("info", "k3s is up and running")
+    come_up()
+    live(lambda state: member is None or any(one["name"] == member["name"] for one in state["clusters"][hash_]["members"]))
