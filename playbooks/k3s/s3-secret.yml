@@ -4,7 +4,7 @@
   no_log: true
   vars:
     given: "{{ snapshot.s3 | dict2items | rejectattr('key', 'equalto', 'config_secret') | items2dict }}"
-    settings: "{% set snapshot = {'s3': given} %}{% include 'snapshot-s3.yaml.j2' %}"
+    settings: "{% set snapshot = snapshot | combine({'s3': given}) %}{% include 'snapshot-s3.yaml.j2' %}"
     wanted: >-
       {% set all = namespace(data={}) %}{% for name, value in settings | from_yaml | dictsort if name != 'etcd-s3' %}{%
       set data = value | string | b64encode if name != 'etcd-s3-endpoint-ca' else authority.content | default(value) %}{%
