@@ -34,6 +34,7 @@ mod k3s_adopt;
 mod k3s_life;
 mod k3s_restore;
 mod k3s_settings;
+mod k3s_snapshots;
 mod k3s_token;
 mod k3s_verify;
 mod k3s_versions;

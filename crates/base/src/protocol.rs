@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use answers::{
     Cgroups, Done, Facts, HostError, HostErrorKind, Inode, Listener, Observed, Output,
-    PackageFacts, PathFacts, PathKind, ServiceFacts, UserFacts,
+    PackageFacts, PathFacts, PathKind, SavedSnapshot, ServiceFacts, UserFacts,
 };
 pub use http::{HttpAnswer, HttpRequest, Save};
 pub use machine::{Machine, Mount, Nic, NicAddress};
@@ -30,7 +30,7 @@ use crate::cluster::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 4;
+pub const PROTOCOL_VERSION: u32 = 5;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -519,4 +519,19 @@ pub enum Change {
     },
     /// Send a request from the host, and keep what comes if that is asked for: [`Done::Http`].
     Http(Box<HttpRequest>),
+    /// Save a snapshot through this host's K3s, with the server's own settings: [`Done::Snapshot`].
+    /// No other snapshot is pruned, and it is saved locally even if S3 is unreachable.
+    SaveK3sSnapshot {
+        /// The host's server.
+        node: K3sNode,
+        /// The beginning of the snapshot's name.
+        base: String,
+    },
+    /// Make this host's K3s delete a local snapshot and its record. A copy in S3 stays.
+    DeleteK3sSnapshot {
+        /// The host's server.
+        node: K3sNode,
+        /// The snapshot's name.
+        name: String,
+    },
 }

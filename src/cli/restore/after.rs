@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use super::super::output::{self, Format};
+use super::super::snapshot::NewSnapshot;
 use super::super::work::Work;
 use super::hosts::{Server, Servers};
 use super::source::Chosen;
@@ -15,10 +16,7 @@ use crate::cluster::restore::{Intent, Seen};
 use crate::cluster::snapshots::SAFETY_BASE;
 use crate::cluster::view::{ClusterView, NodeView};
 use crate::error::{ExitCode, Failure};
-use crate::protocol::{Change, CommandSpec, Observed, Read};
-
-/// How long a snapshot of the present state may take.
-const SAFETY_MS: u64 = 900_000;
+use crate::protocol::{Change, Observed, Read};
 
 /// How long a node may be silent until it counts as gone: beyond what a heartbeat counts.
 const STRANGERS_LIMIT: Duration = Duration::from_secs(90);
@@ -149,16 +147,16 @@ impl Verb<'_> {
 /// It failed: the server's own words.
 async fn safety(servers: &mut Servers<'_>) -> Option<Result<String, Failure>> {
     let server = serving(servers)?;
-    let layout = &server.place.layout;
-    let argv = [&layout.binary, "etcd-snapshot", "save", "--name", SAFETY_BASE, "--data-dir"];
-    let mut argv: Vec<String> = argv.iter().map(|word| (*word).to_owned()).collect();
-    argv.push(layout.data_dir.clone());
-    if server.place.k3s.is_none() {
-        argv.extend(["--etcd-server".to_owned(), format!("https://{}", server.place.supervisor)]);
-    }
-    let spec = CommandSpec { argv, timeout_ms: SAFETY_MS, ..CommandSpec::default() };
     let name = server.name.clone();
-    Some(server.command(spec).await.map(|()| name))
+    let answers = server.change(vec![NewSnapshot::request(&server.place, SAFETY_BASE)]).await;
+    Some(answers.and_then(|mut answers| {
+        let saved = NewSnapshot::from_answer(answers.pop())
+            .map_err(|why| Failure::new(ExitCode::HostFailed, format!("{name}: {why}")))?;
+        if let Some(warning) = saved.warning {
+            output::error(&format!("warning: {name}: {warning}"));
+        }
+        Ok(name)
+    }))
 }
 
 /// Compares what all members hold at one revision: the same, or not, in words. `None` when no server has

@@ -4,6 +4,7 @@ mod fetch;
 mod places;
 mod push;
 mod remove;
+mod request;
 mod save;
 mod settings;
 mod show;
@@ -18,6 +19,7 @@ use crate::inventory::Inventory;
 use crate::run::reach::Reach;
 
 pub(super) use places::notes;
+pub(super) use request::NewSnapshot;
 pub use settings::{SnapshotSettings, settings};
 
 /// What to do with a cluster's snapshots.

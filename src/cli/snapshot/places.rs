@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::settings::SnapshotSettings;
 use crate::cli::target;
 use crate::cli::work::Work;
-use crate::cluster::layout::{Distribution, Role};
+use crate::cluster::layout::{Distribution, Role, kept};
 use crate::cluster::snapshots::SnapshotView;
 use crate::error::{ExitCode, Failure, chain};
 use crate::inventory::{Host, Inventory};
@@ -159,7 +159,9 @@ async fn server(
         inventory.distribution,
     );
     let data = &place.layout.data_dir;
-    let usual = format!("{data}/server/db/snapshots");
+    let adopted = kept(inventory.distribution, Role::Server, &facts);
+    let usual = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
+    let usual = usual.map_or_else(|| format!("{data}/server/db/snapshots"), str::to_owned);
     let root = facts.lab_root.clone().unwrap_or_default();
     Ok(Server {
         name: host.name.clone(),
@@ -195,7 +197,12 @@ impl Server {
 
     /// Reads a snapshot to its end on the host; `None` when it is not there.
     pub(super) async fn verify(&mut self, name: &str) -> Result<Option<SnapshotView>, String> {
-        match self.look(Read::Snapshot { path: self.path(name) }).await? {
+        self.verify_at(self.path(name)).await
+    }
+
+    /// Like [`Self::verify`], for the file at `path`.
+    pub(super) async fn verify_at(&mut self, path: String) -> Result<Option<SnapshotView>, String> {
+        match self.look(Read::Snapshot { path }).await? {
             Observed::Snapshot(view) => Ok(view.map(|view| *view)),
             _ => Err("the executor answers something else".to_owned()),
         }
@@ -226,17 +233,6 @@ impl Server {
         let answers = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
         let answer = answers.into_iter().next();
         answer.ok_or("no answer")?.map_err(|error| error.to_string())
-    }
-
-    /// The command line that reaches the host's own server about snapshots.
-    pub(super) fn command(&self, words: &[&str]) -> Vec<String> {
-        let mut argv = vec![self.place.layout.binary.clone(), "etcd-snapshot".to_owned()];
-        argv.extend(words.iter().map(|word| (*word).to_owned()));
-        argv.extend(["--data-dir".to_owned(), self.place.layout.data_dir.clone()]);
-        if self.place.k3s.is_none() {
-            argv.extend(["--etcd-server".to_owned(), format!("https://{}", self.place.supervisor)]);
-        }
-        argv
     }
 }
 

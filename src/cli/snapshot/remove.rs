@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::places::{Found, Places, S3, Server};
+use super::places::{Found, Places, S3};
 use super::settings::settings;
 use super::{Common, Hold};
 use crate::cli::ask;
@@ -10,10 +10,7 @@ use crate::cli::output::{self, Format};
 use crate::cli::work::Work;
 use crate::cluster::snapshots::expired;
 use crate::error::{ExitCode, Failure, chain};
-use crate::protocol::{Change, CommandSpec, Done};
-
-/// How long a server may take.
-const TIMEOUT_MS: u64 = 300_000;
+use crate::protocol::Change;
 
 /// Which ones go.
 #[derive(Debug, clap::Args)]
@@ -190,22 +187,18 @@ async fn remove_one(places: &mut Places, found: &Found) -> Result<(), String> {
     }
     let server = places.server(&found.place).ok_or("the server is gone")?;
     let name = &found.view.name;
-    let is_gone = server.place.k3s.is_some() && remove_by_k3s(server, name).await?;
-    let file = (!is_gone).then(|| server.path(name));
-    let note = format!("{}/{name}", server.metadata);
-    let changes = file.into_iter().chain([note]).map(|path| Change::Remove { path }).collect();
+    if let Some(node) = server.place.k3s.clone() {
+        // This updates K3s's own records. The file is removed below in any case: K3s may be down, and
+        // 1.21 looks only in the default directory.
+        let delete = Change::DeleteK3sSnapshot { node, name: name.clone() };
+        let answers =
+            server.session.change(vec![delete]).await.map_err(|error| error.to_string())?;
+        for error in answers.into_iter().filter_map(Result::err) {
+            tracing::debug!("{}: {error}", server.name);
+        }
+    }
+    let paths = [server.path(name), format!("{}/{name}", server.metadata)];
+    let changes = paths.map(|path| Change::Remove { path }).into();
     let answers = server.session.change(changes).await.map_err(|error| error.to_string())?;
     answers.into_iter().try_for_each(|answer| answer.map(drop)).map_err(|error| error.to_string())
-}
-
-/// K3s also forgets its own record of it. False when it does not run: then the file is removed.
-async fn remove_by_k3s(server: &mut Server, name: &str) -> Result<bool, String> {
-    let argv = server.command(&["delete", name]);
-    let spec = CommandSpec { argv, timeout_ms: TIMEOUT_MS, ..CommandSpec::default() };
-    let answers = server.session.change(vec![Change::Run(spec)]).await;
-    let answer = answers.map_err(|error| error.to_string())?.into_iter().next();
-    match answer {
-        Some(Ok(Done::Output(done))) => Ok(done.status == 0),
-        _ => Ok(false),
-    }
 }

@@ -1,19 +1,14 @@
 //! `k3sup-rs snapshot save`.
 
-use regex::Regex;
 use serde_json::json;
 
 use super::places::{Places, Server};
 use super::settings::settings;
-use super::{Common, Hold};
+use super::{Common, Hold, NewSnapshot};
 use crate::cli::output::{self, Format};
 use crate::cli::work::Work;
 use crate::cluster::snapshots::{SnapshotView, check_base};
 use crate::error::{ExitCode, Failure};
-use crate::protocol::{Change, CommandSpec, Done};
-
-/// How long a server may take.
-const TIMEOUT_MS: u64 = 900_000;
 
 /// How a snapshot is taken.
 #[derive(Debug, clap::Args)]
@@ -123,19 +118,12 @@ fn words(view: &SnapshotView) -> String {
 
 /// Takes one on a server, and reads it there; with what did not work beside it.
 async fn take(server: &mut Server, base: &str) -> Result<(SnapshotView, Option<String>), String> {
-    let argv = server.command(&["save", "--name", base]);
-    let spec = CommandSpec { argv, timeout_ms: TIMEOUT_MS, ..CommandSpec::default() };
-    let answers = server.session.change(vec![Change::Run(spec)]).await;
-    let answer = answers.map_err(|error| error.to_string())?.into_iter().next();
-    let Done::Output(done) = answer.ok_or("no answer")?.map_err(|error| error.to_string())? else {
-        return Err("the executor answers something else".to_owned());
-    };
-    // K3s says it in its log, on standard error.
-    let said = String::from_utf8_lossy(&[&*done.stdout, &*done.stderr].concat()).into_owned();
-    let Some(name) = saved_name(&said) else {
-        return Err(format!("nothing was saved: {}", said.trim()));
-    };
-    let view = server.verify(&name).await?.ok_or_else(|| format!("{name} is not there"))?;
+    let answers = server.session.change(vec![NewSnapshot::request(&server.place, base)]).await;
+    let answer = answers.map_err(|error| error.to_string())?.pop();
+    let answer = answer.transpose().map_err(|error| error.to_string())?;
+    let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;
+    let view = server.verify_at(path.unwrap_or_else(|| server.path(&name))).await?;
+    let view = view.ok_or_else(|| format!("{name} is not there"))?;
     if let Some(problem) = &view.problem {
         return Err(format!("{name} was saved and is not right: {problem}"));
     }
@@ -143,31 +131,5 @@ async fn take(server: &mut Server, base: &str) -> Result<(SnapshotView, Option<S
     if server.place.k3s.is_some() {
         server.note(&view).await;
     }
-    let warning = (done.status != 0)
-        .then(|| String::from_utf8_lossy(&done.stderr).trim().replace("error: ", ""));
     Ok((view, warning))
-}
-
-/// The name in `Snapshot NAME saved.`, K3s's words too. K3s before 2022 only says where it saves it.
-fn saved_name(said: &str) -> Option<String> {
-    let pattern = r#"Snapshot (\S+) saved\.|Saving etcd snapshot to [^\s"]*/([^/\s"]+)"#;
-    let found = Regex::new(pattern).ok()?.captures(said)?;
-    Some(found.get(1).or_else(|| found.get(2))?.as_str().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_name_is_found_in_both_distributions_words() {
-        let ours = "Snapshot on-demand-s1-7 saved.\n";
-        let k3s = "time=\"2026-08-22T22:00:00Z\" level=info msg=\"Snapshot on-demand-s1-7 saved.\"";
-        let old = "level=info msg=\"Saving etcd snapshot to /var/lib/rancher/k3s/server/db/snapshots/\
-                   on-demand-s1-7\"\nlevel=info msg=more";
-        for said in [ours, k3s, old] {
-            assert_eq!(saved_name(said).as_deref(), Some("on-demand-s1-7"));
-        }
-        assert_eq!(saved_name("level=info msg=\"nothing\""), None);
-    }
 }

@@ -283,6 +283,17 @@ pub enum Done {
     Http(HttpAnswer),
     /// To [`Change::PutFile`] with a backup: where the old file is.
     Kept(String),
+    /// To [`Change::SaveK3sSnapshot`].
+    Snapshot(SavedSnapshot),
+}
+
+/// A snapshot that K3s has saved.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSnapshot {
+    /// Absolute path of the file.
+    pub path: String,
+    /// Why it is not in S3, although the server is configured to upload snapshots.
+    pub s3_error: Option<String>,
 }
 
 /// Why a read or a change failed on the host.

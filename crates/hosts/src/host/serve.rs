@@ -201,6 +201,13 @@ impl Host {
             Change::MakeK3sAuthorities { data_dir, path } => {
                 blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
             }
+            Change::SaveK3sSnapshot { node, base } => {
+                let saved = k3s::snapshots::save(self.lab_root.as_deref(), &node, &base).await;
+                return saved.map(Done::Snapshot);
+            }
+            Change::DeleteK3sSnapshot { node, name } => {
+                k3s::snapshots::delete(self.lab_root.as_deref(), &node, &name).await?;
+            }
             Change::Lock { .. } | Change::Unlock { .. } => {
                 return Err(HostError::other("the lock is not a change of the host"));
             }

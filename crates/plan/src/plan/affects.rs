@@ -25,7 +25,9 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         // A service may write what it likes, as a command may, and goes on doing so.
         Change::Service { .. } => moves_by_itself(read) || is_of_files(read),
         Change::ReloadUnits => matches!(read, Read::Service { .. }),
-        Change::MakeK3sAuthorities { .. } => is_of_files(read),
+        Change::MakeK3sAuthorities { .. }
+        | Change::SaveK3sSnapshot { .. }
+        | Change::DeleteK3sSnapshot { .. } => is_of_files(read),
         // K3s writes it to its disk and to the store.
         Change::RotateK3sToken { .. } => {
             matches!(read, Read::K3sTokenHash { .. } | Read::Command(_)) || is_of_files(read)

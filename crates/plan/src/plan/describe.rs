@@ -45,6 +45,8 @@ pub fn describe(change: &Change) -> String {
         Change::HandOver { .. } | Change::HandOverK3s { .. } => "let another lead".to_owned(),
         Change::RotateK3sToken { .. } => "give the cluster another token".to_owned(),
         Change::MakeK3sAuthorities { path, .. } => format!("make new CAs in {path}"),
+        Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),
+        Change::DeleteK3sSnapshot { name, .. } => format!("delete the local snapshot {name}"),
         Change::Lock { path, .. } => format!("take the lock {path}"),
         Change::Unlock { path, .. } => format!("give the lock {path} back"),
     }

@@ -8,6 +8,8 @@
 pub(crate) mod authorities;
 mod disk;
 mod installed;
+mod settings;
+pub(crate) mod snapshots;
 mod store;
 pub(crate) mod token;
 mod view;
@@ -164,6 +166,14 @@ async fn raw(node: &K3sNode, path: &str) -> Result<Json, String> {
 }
 
 async fn kubectl(node: &K3sNode, args: &[&str]) -> Result<String, String> {
+    kubectl_with_input(node, args, None).await
+}
+
+async fn kubectl_with_input(
+    node: &K3sNode,
+    args: &[&str],
+    stdin: Option<bytes::Bytes>,
+) -> Result<String, String> {
     for needed in [&node.binary, &node.kubeconfig] {
         if !std::path::Path::new(needed).exists() {
             return Err(format!("{needed} is not there"));
@@ -179,7 +189,7 @@ async fn kubectl(node: &K3sNode, args: &[&str]) -> Result<String, String> {
         "--cache-dir=/dev/null",
     ];
     let argv = first.iter().chain(args).map(ToString::to_string).collect();
-    let spec = CommandSpec { argv, timeout_ms: ASK_TIMEOUT_MS, ..CommandSpec::default() };
+    let spec = CommandSpec { argv, stdin, timeout_ms: ASK_TIMEOUT_MS, ..CommandSpec::default() };
     let output = commands::run(&spec).await.map_err(|error| error.message)?;
     if output.status == 0 && !output.timed_out && !output.truncated {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -285,6 +285,8 @@ impl World {
             | Change::ForgetNode { .. }
             | Change::HandOver { .. }
             | Change::HandOverK3s { .. }
+            | Change::SaveK3sSnapshot { .. }
+            | Change::DeleteK3sSnapshot { .. }
             | Change::RotateK3sToken { .. }
             | Change::MakeK3sAuthorities { .. }
             | Change::UnpackSnapshot { .. } => {}

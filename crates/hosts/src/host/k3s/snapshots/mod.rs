@@ -1,0 +1,188 @@
+//! Saves and deletes snapshots through the host's K3s, without touching any other snapshot.
+
+mod command;
+mod s3;
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use regex::Regex;
+
+use super::settings::effective;
+use crate::cluster::k3s::diagnose::telling_lines;
+use crate::cluster::k3s::installed::Installed;
+use crate::cluster::layout::K3sNode;
+use crate::host::commands;
+use crate::host::serve::blocking;
+use crate::protocol::error::HostResult;
+use crate::protocol::{CommandSpec, HostError, SavedSnapshot};
+use command::{Invocation, SupportedFlags};
+use s3::S3Settings;
+
+/// How long one call of `k3s etcd-snapshot` may take, with its upload.
+const TIMEOUT_MS: u64 = 900_000;
+
+/// How many of the last lines of a failed call are reported.
+const ERROR_LINES: usize = 2;
+
+/// Makes [`crate::protocol::Change::SaveK3sSnapshot`].
+pub(crate) async fn save(
+    lab_root: Option<&Path>,
+    node: &K3sNode,
+    base: &str,
+) -> HostResult<SavedSnapshot> {
+    let command = Subcommand::probe(lab_root, node, "save").await?;
+    let mut s3_error = None;
+    if let Some(s3) = S3Settings::of(&command.installed) {
+        let saved = match s3.resolve(node).await {
+            Ok(s3) => command.save(base, Some(&s3)).await,
+            Err(why) => Err(why),
+        };
+        match saved {
+            Ok(saved) => return Ok(saved),
+            // K3s saves nothing if it cannot reach S3 (`handleSave` in `pkg/etcd/snapshot_handler.go`).
+            Err(why) => s3_error = Some(why),
+        }
+    }
+    let saved = command.save(base, None).await;
+    let saved = saved.map_err(|why| HostError::other(format!("nothing was saved: {why}")))?;
+    Ok(SavedSnapshot { s3_error, ..saved })
+}
+
+/// Makes [`crate::protocol::Change::DeleteK3sSnapshot`].
+pub(crate) async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> HostResult<()> {
+    let command = Subcommand::probe(lab_root, node, "delete").await?;
+    let (succeeded, log) = command.run(name, None).await?;
+    if succeeded {
+        return Ok(());
+    }
+    Err(HostError::other(format!("K3s cannot delete {name}: {}", telling_lines(&log, ERROR_LINES))))
+}
+
+/// One subcommand of the host's `k3s etcd-snapshot`.
+struct Subcommand<'a> {
+    node: &'a K3sNode,
+    name: &'static str,
+    installed: Installed,
+    supported: SupportedFlags,
+}
+
+impl<'a> Subcommand<'a> {
+    /// Reads the server's settings and asks the binary for its flags: K3s backports flags, so its
+    /// version does not tell.
+    async fn probe(
+        lab_root: Option<&Path>,
+        node: &'a K3sNode,
+        name: &'static str,
+    ) -> HostResult<Self> {
+        let installed = settings(lab_root, node).await?;
+        // The binary unpacks itself into the data directory, even for its help.
+        let help = ["--data-dir", &node.data_dir, "--help"].map(str::to_owned);
+        let (_, help) = execute(node, name, help.into(), Vec::new()).await?;
+        let supported = SupportedFlags::parse(&help);
+        if !supported.has("data-dir") {
+            let output = telling_lines(&help, ERROR_LINES);
+            let message = format!("{} has no `etcd-snapshot {name}`: {output}", node.binary);
+            return Err(HostError::other(message));
+        }
+        Ok(Self { node, name, installed, supported })
+    }
+
+    /// Runs it with `last` as its last argument; returns whether it succeeded, and its output.
+    async fn run(&self, last: &str, s3: Option<&S3Settings>) -> HostResult<(bool, String)> {
+        let Invocation { mut flags, env, config } =
+            Invocation::new(&self.supported, self.node, &self.installed, s3);
+        // The directory is private because K3s also reads drop-ins next to the file.
+        let failed = |error| HostError::io("write", "a temporary configuration for K3s", &error);
+        let private = std::fs::Permissions::from_mode(0o700);
+        let directory = tempfile::Builder::new().prefix("k3sup-").permissions(private).tempdir();
+        let directory = directory.map_err(failed)?;
+        if let Some(config) = config {
+            let path = directory.path().join("config.yaml");
+            std::fs::write(&path, config).map_err(failed)?;
+            flags.extend(["--config".to_owned(), path.to_string_lossy().into_owned()]);
+        }
+        flags.push(last.to_owned());
+        execute(self.node, self.name, flags, env).await
+    }
+
+    async fn save(&self, base: &str, s3: Option<&S3Settings>) -> Result<SavedSnapshot, String> {
+        let ran = self.run(&format!("--name={base}"), s3).await;
+        let (succeeded, log) = ran.map_err(|error| error.message)?;
+        let directory = directory(self.node, &self.installed);
+        // An old K3s announces the name before it saves, and without the ending of the archive.
+        let paths = saved_name(&log)
+            .into_iter()
+            .flat_map(|name| ["", ".zip"].map(|ending| format!("{directory}/{name}{ending}")));
+        let Some(path) = paths.into_iter().find(|path| Path::new(path).is_file()) else {
+            return Err(telling_lines(&log, ERROR_LINES));
+        };
+        let s3_error = (s3.is_some() && !is_uploaded(&log)).then(|| {
+            if succeeded {
+                "the upload failed; K3s's log has the reason".to_owned()
+            } else {
+                telling_lines(&log, ERROR_LINES)
+            }
+        });
+        Ok(SavedSnapshot { path, s3_error })
+    }
+}
+
+async fn settings(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<Installed> {
+    let (lab_root, node) = (lab_root.map(Path::to_owned), node.clone());
+    blocking(move || effective(lab_root.as_deref(), &node)).await
+}
+
+/// Returns the directory of the server's snapshots.
+fn directory(node: &K3sNode, installed: &Installed) -> String {
+    let default = || format!("{}/server/db/snapshots", node.data_dir);
+    installed.setting("etcd-snapshot-dir").map_or_else(default, str::to_owned)
+}
+
+async fn execute(
+    node: &K3sNode,
+    subcommand: &str,
+    arguments: Vec<String>,
+    env: Vec<(String, String)>,
+) -> HostResult<(bool, String)> {
+    let command = [&node.binary, "etcd-snapshot", subcommand].map(str::to_owned);
+    let argv = command.into_iter().chain(arguments).collect();
+    let spec = CommandSpec { argv, env, timeout_ms: TIMEOUT_MS, ..CommandSpec::default() };
+    let output = commands::run(&spec).await?;
+    let mut text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.timed_out {
+        text.push_str("\n`k3s etcd-snapshot` timed out");
+    }
+    Ok((output.status == 0, text.trim().to_owned()))
+}
+
+/// Returns the name in `Snapshot NAME saved.`; before April 2024 K3s logs only the path.
+fn saved_name(log: &str) -> Option<&str> {
+    let pattern = r#"Snapshot (\S+) saved\.|Saving etcd snapshot to [^\s"]*/([^/\s"]+)"#;
+    let found = Regex::new(pattern).ok()?.captures(log)?;
+    Some(found.get(1).or_else(|| found.get(2))?.as_str())
+}
+
+/// Returns whether the snapshot reached S3. Since April 2024 a failed upload does not fail the
+/// command: it only reports one saved copy instead of two (`pkg/etcd/snapshot.go`).
+fn is_uploaded(log: &str) -> bool {
+    log.contains("S3 upload complete") || log.matches(" saved.").count() > 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_and_the_upload_are_found_in_old_and_new_logs() {
+        let new = "level=info msg=\"Snapshot on-demand-s1-7 saved.\"\n";
+        let old = "level=info msg=\"Saving etcd snapshot to /db/snapshots/on-demand-s1-7\"\n";
+        for log in [new, old] {
+            assert_eq!(saved_name(log), Some("on-demand-s1-7"));
+            assert!(!is_uploaded(log));
+        }
+        assert_eq!(saved_name("level=info msg=\"nothing\""), None);
+        assert!(is_uploaded(&new.repeat(2)));
+        assert!(is_uploaded(&format!("{old}msg=\"S3 upload complete for on-demand-s1-7\"")));
+    }
+}

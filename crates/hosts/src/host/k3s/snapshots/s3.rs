@@ -1,0 +1,85 @@
+//! The S3 settings of a K3s server, from its configuration or from the Secret that it names.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value as Json, json};
+
+use crate::cluster::k3s::installed::Installed;
+use crate::cluster::layout::K3sNode;
+use crate::host::k3s::kubectl_with_input;
+
+const CONFIG_SECRET: &str = "etcd-s3-config-secret";
+const ENDPOINT_CA: &str = "etcd-s3-endpoint-ca";
+const RETENTION: &str = "etcd-s3-retention";
+
+/// The `etcd-s3-*` settings by name, without the retention. They include the keys.
+pub(super) struct S3Settings(BTreeMap<String, String>);
+
+impl S3Settings {
+    /// Returns the server's settings; `None` if it does not use S3.
+    pub(super) fn of(installed: &Installed) -> Option<Self> {
+        let names = installed.settings.keys().filter(|name| is_s3_setting(name));
+        let pairs = names.filter_map(|name| Some((name.clone(), installed.setting(name)?.into())));
+        installed.is_on("etcd-s3").then(|| Self(pairs.collect()))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Replaces a reference to a Secret with the Secret's content.
+    ///
+    /// K3s cannot be told both to use the Secret and to prune nothing: the Secret's retention wins
+    /// over the flag, and before March 2026 the flag makes K3s ignore the Secret (`GetClient` in
+    /// `pkg/etcd/s3/s3.go`).
+    pub(super) async fn resolve(mut self, node: &K3sNode) -> Result<Self, String> {
+        let Some(secret) = self.0.remove(CONFIG_SECRET) else { return Ok(self) };
+        // K3s ignores the Secret if the configuration has S3 settings of its own.
+        if self.0.contains_key("etcd-s3-bucket") {
+            return Ok(self);
+        }
+        let mut authorities = Vec::new();
+        for (name, encoded) in entries(&object(node, "Secret", &secret).await?, "data") {
+            let bytes = BASE64_STANDARD.decode(encoded).unwrap_or_default();
+            let value = String::from_utf8_lossy(&bytes).into_owned();
+            match name {
+                _ if value.is_empty() => {}
+                ENDPOINT_CA => authorities.push(encoded.to_owned()),
+                "etcd-s3-endpoint-ca-name" => {
+                    let map = object(node, "ConfigMap", &value).await?;
+                    let texts = entries(&map, "data").map(|(_, pem)| BASE64_STANDARD.encode(pem));
+                    authorities.extend(texts);
+                    authorities.extend(entries(&map, "binaryData").map(|(_, pem)| pem.to_owned()));
+                }
+                _ if is_s3_setting(name) => drop(self.0.insert(name.to_owned(), value)),
+                _ => {}
+            }
+        }
+        // The setting takes bundles in base64, separated by blanks (`pkg/etcd/s3/config_secret.go`).
+        if !authorities.is_empty() {
+            self.0.insert(ENDPOINT_CA.to_owned(), authorities.join(" "));
+        }
+        Ok(self)
+    }
+}
+
+fn is_s3_setting(name: &str) -> bool {
+    name.starts_with("etcd-s3-") && name != RETENTION
+}
+
+/// Returns an object of the namespace `kube-system`.
+async fn object(node: &K3sNode, kind: &str, name: &str) -> Result<Json, String> {
+    let failed = |why: String| format!("cannot read the S3 settings in the {kind} {name}: {why}");
+    let metadata = json!({ "name": name, "namespace": "kube-system" });
+    let wanted = json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }).to_string();
+    let get = ["get", "--filename=-", "--output=json"];
+    let text = kubectl_with_input(node, &get, Some(wanted.into())).await.map_err(failed)?;
+    serde_json::from_str(&text).map_err(|error| failed(error.to_string()))
+}
+
+fn entries<'a>(object: &'a Json, field: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let entries = object.get(field).and_then(Json::as_object).into_iter().flatten();
+    entries.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)))
+}

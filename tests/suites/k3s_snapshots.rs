@@ -1,0 +1,146 @@
+//! `snapshot` on K3s: no command removes a snapshot that it was not asked to remove.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use serde_json::Value;
+
+use crate::support::bucket::{Manner, Service};
+use crate::support::k3s::{self, Release};
+use crate::support::{Lab, shown};
+
+/// A release that prunes S3 on every save, and keeps five there unless it is told otherwise.
+const PRUNES_ON_SAVE: &str = "v1.33.5+k3s1";
+
+/// Returns a lab of this K3s version, with more variables.
+fn lab(net: &str, servers: usize, version: &str, vars: &str) -> Option<Lab> {
+    let lab = k3s::lab(net, servers, 0, vars)?;
+    let binary = Release::of(version).write(&lab.dir.path().join("fake-k3s"));
+    lab.replace_in_inventory(k3s::fake(), &binary);
+    Some(lab)
+}
+
+/// Returns the inventory's `snapshot` with S3 at `endpoint`, and more keys of `s3`.
+fn with_s3(endpoint: &str, more: &str) -> String {
+    format!(
+        "    snapshot: {{retention: 8, s3: {{endpoint: 'http://{endpoint}', bucket: b, \
+         access_key: key, secret_key: hunter2{more}}}}}\n"
+    )
+}
+
+fn bucket(net: &str) -> Service {
+    Service::start(&format!("127.{net}.100"), Manner::default())
+}
+
+/// Puts `count` old snapshots of server1 into the bucket.
+fn fill(s3: &Service, base: &str, count: usize) {
+    for number in 0..count {
+        let mut stream = TcpStream::connect(&s3.endpoint).unwrap();
+        let path = format!("/b/{base}-server1-{}", 1_700_000_000 + number);
+        write!(stream, "PUT {path} HTTP/1.1\r\nContent-Length: 1\r\n\r\nx").unwrap();
+        stream.read_exact(&mut [0; 12]).unwrap();
+    }
+}
+
+/// Saves a snapshot; returns its name and the warnings.
+#[track_caller]
+fn save(lab: &Lab, more: &[&str]) -> (String, String) {
+    let args = [&["snapshot", "save", "-i", lab.inventory_path(), "--output", "json"], more];
+    let saved: Value = serde_json::from_str(&lab.ok(args.concat())).unwrap();
+    (saved["snapshots"][0]["name"].as_str().unwrap().to_owned(), saved["problems"].to_string())
+}
+
+fn is_local(lab: &Lab, server: &str, name: &str) -> bool {
+    lab.host_dir(server).join("var/lib/rancher/k3s/server/db/snapshots").join(name).exists()
+}
+
+fn drop_in(lab: &Lab) -> String {
+    let path = lab.host_dir("server1").join("etc/rancher/k3s/config.yaml.d/snapshot-s3.yaml");
+    std::fs::read_to_string(path).unwrap()
+}
+
+#[test]
+fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
+    let s3 = bucket("212.1");
+    let Some(lab) = lab("212.1", 1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
+    lab.up(&[]);
+    let (name, warnings) = save(&lab, &[]);
+    assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
+    lab.verb_ok(&["snapshot", "rm", &name, "--from", "server1"]);
+    assert!(!is_local(&lab, "server1", &name));
+    assert_eq!(s3.objects(), [name]);
+}
+
+#[test]
+fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
+    let s3 = bucket("212.2");
+    let Some(lab) = lab("212.2", 1, PRUNES_ON_SAVE, &with_s3(&s3.endpoint, "")) else { return };
+    lab.up(&[]);
+    assert!(drop_in(&lab).contains("etcd-s3-retention: 8\n"), "{}", drop_in(&lab));
+    fill(&s3, "on-demand", 9);
+    fill(&s3, "before-restore", 9);
+    let (name, _) = save(&lab, &[]);
+    assert_eq!(s3.objects().len(), 19);
+    lab.verb_ok(&["restore", "--snapshot", &name]);
+    assert_eq!(s3.objects().len(), 20, "{:?}", s3.objects());
+}
+
+#[test]
+fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
+    let s3 = bucket("212.3");
+    let vars = with_s3(&s3.endpoint, ", config_secret: k3s-s3");
+    let Some(lab) = lab("212.3", 1, PRUNES_ON_SAVE, &vars) else { return };
+    lab.up(&[]);
+    // Next to the Secret's name, the setting would make this release ignore the Secret.
+    assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
+    let state = k3s::state(&lab);
+    let cluster = state["clusters"].as_object().unwrap().values().next().unwrap();
+    assert_eq!(cluster["secrets"]["k3s-s3"]["data"]["etcd-s3-retention"], "OA==", "8 in base64");
+    fill(&s3, "on-demand", 9);
+    let (name, warnings) = save(&lab, &[]);
+    assert_eq!((s3.objects().len(), warnings.as_str()), (10, "[]"));
+    assert!(s3.objects().contains(&name));
+}
+
+#[test]
+fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
+    let vars = with_s3("127.212.4.100:9000", ", timeout: 1s");
+    let Some(lab) = lab("212.4", 1, k3s::VERSION, &vars) else { return };
+    lab.up(&[]);
+    let (name, warnings) = save(&lab, &[]);
+    assert!(is_local(&lab, "server1", &name));
+    assert!(warnings.contains("is not in S3") && !warnings.contains("hunter2"), "{warnings}");
+}
+
+#[test]
+fn releases_that_follow_the_server_setting_save_on_the_right_host() {
+    let Some(lab) = lab("212.5", 3, "v1.30.2+k3s1", "") else { return };
+    lab.up(&[]);
+    let (name, _) = save(&lab, &["--on", "server2"]);
+    assert!(name.starts_with("on-demand-server2-") && is_local(&lab, "server2", &name), "{name}");
+}
+
+#[test]
+fn the_port_and_directory_come_from_the_installed_settings() {
+    let Some(lab) = lab("212.6", 1, k3s::VERSION, "") else { return };
+    lab.up(&[]);
+    let directory = lab.host_dir("server1").join("backups");
+    let settings = format!("https-listen-port: 7443\netcd-snapshot-dir: {}\n", directory.display());
+    let path = lab.host_dir("server1").join("etc/rancher/k3s/config.yaml.d/mine.yaml");
+    std::fs::write(path, settings).unwrap();
+    let (name, _) = save(&lab, &[]);
+    assert!(directory.join(name).exists());
+}
+
+#[test]
+fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
+    let s3 = bucket("212.7");
+    let Some(lab) = lab("212.7", 1, "v1.21.3+k3s1", &with_s3(&s3.endpoint, "")) else { return };
+    lab.up(&[]);
+    assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
+    let (name, warnings) = save(&lab, &[]);
+    assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
+    let removed = lab.verb(&["snapshot", "rm", &name, "--from", "server1"]);
+    assert!(removed.status.success() && !is_local(&lab, "server1", &name), "{}", shown(&removed));
+    assert_eq!(s3.objects(), [name]);
+}
