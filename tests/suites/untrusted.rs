@@ -223,3 +223,15 @@ fn a_group_name_does_not_lead_out_of_group_vars() {
     assert!(project.succeeds("../fetched", tasks).contains("is unset"));
     assert!(project.succeeds("web", tasks).contains("is web"));
 }
+
+#[test]
+fn a_pull_does_not_write_through_a_link_of_an_earlier_pull() {
+    let project = Project::new("166.10");
+    project.write("second/logs/marker", "");
+    fs::create_dir(project.path("first")).unwrap();
+    std::os::unix::fs::symlink("..", project.path("first/logs")).unwrap();
+    let tasks = "- synchronize: {mode: pull, src: '{{ playbook_dir }}/{{ item }}/', dest: mirror}\n  \
+                 loop: [first, second]";
+    project.succeeds("", tasks);
+    assert!(project.path("mirror/logs/marker").is_file());
+}

@@ -19,16 +19,24 @@ use crate::remote::RemoteError;
 /// Longest part that is read at once, in bytes.
 const PART_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Brings `file` here. What the task's result says of it, or why not.
+/// Brings `file` here. What the task's result says of it, or why not. Links below `mirror_root` are not
+/// followed.
 pub(super) async fn fetch(
     context: &Context<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     file: &Fetched,
+    mirror_root: Option<&str>,
     place: &Place,
 ) -> Result<Result<Map<String, Json>, String>, RemoteError> {
     let to = place_here(&file.to, place);
     let failed = |error: std::io::Error| format!("cannot write {}: {error}", to.display());
+    let root = mirror_root.map(|root| place_here(root, place));
+    let is_link = matches!(file.what, FetchedKind::Link(_));
+    let clear = || root.as_ref().map_or(Ok(()), |root| clear_links(root, &to, is_link));
+    if let Err(error) = clear() {
+        return Ok(Err(failed(error)));
+    }
     let sha256 = match &file.what {
         FetchedKind::File(sha256) => sha256,
         FetchedKind::Directory => {
@@ -69,8 +77,24 @@ pub(super) async fn fetch(
     if !is_same(&bytes) {
         return Ok(Err(format!("{} changed while it was read", file.from)));
     }
-    let kept = keep(&to, &bytes).and_then(|()| set_mode(&to, file.mode)).map_err(failed);
-    Ok(kept.map(|_| said(true, &bytes)))
+    // Another host may have written into the same directory meanwhile.
+    let kept = clear().and_then(|()| keep(&to, &bytes)).and_then(|()| set_mode(&to, file.mode));
+    Ok(kept.map(|_| said(true, &bytes)).map_err(failed))
+}
+
+/// Makes sure that writing `path` follows no link below `root`. A link on the way is an error. A link at
+/// `path` itself is removed, as rsync does, unless a link belongs there.
+fn clear_links(root: &Path, path: &Path, is_link: bool) -> std::io::Result<()> {
+    // Without `.` and a slash at the end, which would make a link count as its target.
+    let path: PathBuf = path.components().collect();
+    let is_below = |path: &&Path| path.starts_with(root) && *path != root;
+    if let Some(link) = path.ancestors().skip(1).take_while(is_below).find(|it| it.is_symlink()) {
+        return Err(std::io::Error::other(format!("{} is a symbolic link", link.display())));
+    }
+    if !is_link && is_below(&path.as_path()) && path.is_symlink() {
+        fs::remove_file(&path)?;
+    }
+    Ok(())
 }
 
 /// Sees to it that `path` has the permission bits `mode`; whether that was a change.
@@ -108,4 +132,25 @@ fn keep(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     file.write_all(bytes)?;
     file.persist(path).map_err(|error| error.error)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_links_below_the_root_are_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let (real, root) = (directory.path().join("real"), directory.path().join("root"));
+        fs::create_dir(&real).unwrap();
+        link(&root, "real").unwrap();
+        link(&root.join("link"), "..").unwrap();
+        let error = clear_links(&root, &root.join("link/a/b"), false).unwrap_err();
+        assert!(error.to_string().ends_with("link is a symbolic link"), "{error}");
+        clear_links(&root, &root, false).unwrap();
+        clear_links(&root, &root.join("link"), true).unwrap();
+        assert!(root.is_symlink() && root.join("link").is_symlink());
+        clear_links(&root, &root.join("link/."), false).unwrap();
+        assert!(!root.join("link").is_symlink());
+    }
 }

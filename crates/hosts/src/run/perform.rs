@@ -291,7 +291,8 @@ async fn one(
             outcome = judge(context, step, &item.vars, outcome);
         }
         for file in &planned.plan.fetched {
-            match fetch(context, host, user, file, &step.task.place).await? {
+            let root = planned.plan.mirror_root.as_deref();
+            match fetch(context, host, user, file, root, &step.task.place).await? {
                 Ok(said) => {
                     if said.get("changed") == Some(&Json::Bool(true)) {
                         outcome.status = Status::Changed;

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::text;
-use super::paths::file_name;
+use super::paths::{file_name, stays_below};
 use super::types::{
     Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, path_read, plain,
 };
@@ -43,13 +43,22 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         Some(found) if found.kind != PathKind::File => format!("{src} is no file"),
         Some(found) => {
             // Each host has a directory of its own, unless the path is the file's.
-            let to = match (args.flat, args.dest.ends_with('/')) {
-                (true, false) => args.dest,
-                (true, true) => format!("{}{}", args.dest, file_name(&src)),
+            let (dest, below) = match (args.flat, args.dest.ends_with('/')) {
+                (true, false) => (args.dest.as_str(), String::new()),
+                (true, true) => (args.dest.as_str(), file_name(&src).to_owned()),
                 (false, _) => {
-                    format!("{}/{}{src}", args.dest.trim_end_matches('/'), input.host)
+                    let below = format!("/{}/{}", input.host, src.trim_start_matches('/'));
+                    (args.dest.trim_end_matches('/'), below)
                 }
             };
+            // The host chooses what `~` and `$NAME` stand for, and often `src` itself.
+            if !stays_below(&below) {
+                return Err(PlanError::failed(format!(
+                    "cannot fetch {src}: its path leads out of {}; give an absolute `src`",
+                    args.dest
+                )));
+            }
+            let to = format!("{dest}{below}");
             let sha256 = found.sha256.clone().unwrap_or_default();
             plan.fetched.push(Fetched { from, to, mode: None, what: FetchedKind::File(sha256) });
             return Ok(plan);
@@ -68,6 +77,19 @@ mod tests {
 
     use super::super::tests::{file_facts, input, plan_with};
     use crate::protocol::Observed;
+
+    #[test]
+    fn a_fetched_file_stays_below_dest() {
+        for (host, src, flat) in
+            [("web1", "x/../../../a", false), ("../..", "/a", false), ("web1", "x/..", true)]
+        {
+            let mut input = input(json!({"src": src, "dest": "out/", "flat": flat}));
+            input.host = host.to_owned();
+            let there = |_: &_| Observed::Path(Some(file_facts("aa", 0o600)));
+            let error = plan_with("fetch", &input, there).unwrap_err();
+            assert!(format!("{error:?}").contains("leads out of out/"), "{error:?}");
+        }
+    }
 
     #[test]
     fn a_file_of_each_host_has_its_own_place() {

@@ -79,6 +79,11 @@ pub(super) fn without_parents(path: String) -> String {
     format!("/{}{end}", parts.join("/"))
 }
 
+/// Whether `path`, appended to a directory, stays below it as far as names can tell.
+pub(super) fn stays_below(path: &str) -> bool {
+    !path.split('/').any(|part| part == "..")
+}
+
 /// The directory that `path` is in.
 pub(super) fn parent(path: &str) -> &str {
     match path.trim_end_matches('/').rsplit_once('/') {

@@ -1,9 +1,11 @@
 //! `synchronize`: a directory of the host like one of the control machine, as rsync would make it.
 
+use std::path::Path;
+
 use serde::Deserialize;
 
 use super::find::shell_pattern;
-use super::paths::file_name;
+use super::paths::{file_name, stays_below};
 use super::tree::{self, Source, Tree};
 use super::types::{
     Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain,
@@ -114,9 +116,17 @@ fn pull(
         _ => args.dest.clone(),
     };
     let dest = dest.trim_end_matches('/');
-    let mut plan = ModulePlan::default();
+    let mirror_root = args.dest.trim_end_matches('/');
+    let mut plan =
+        ModulePlan { mirror_root: Some(mirror_root.to_owned()), ..ModulePlan::default() };
     for (path, facts) in world.tree(&root, true)? {
-        let below = path.strip_prefix(&root).unwrap_or_default();
+        let outside =
+            || PlanError::failed(format!("cannot pull {path}: it would lead out of {}", args.dest));
+        let below = path
+            .strip_prefix(root.trim_end_matches('/'))
+            .filter(|below| below.is_empty() || below.starts_with('/'))
+            .filter(|below| stays_below(below) && stays_below(name))
+            .ok_or_else(outside)?;
         if is_out(below.trim_start_matches('/')) {
             continue;
         }
@@ -126,8 +136,14 @@ fn pull(
             (PathKind::Link, _, Some(target)) => FetchedKind::Link(target.clone()),
             _ => continue,
         };
-        let mode = args.perms.unwrap_or(true).then_some(facts.mode);
+        // A set-ID program would run with the rights of the operator, who owns the copy.
+        let allowed = if what == FetchedKind::Directory { 0o7777 } else { 0o777 };
+        let mode = args.perms.unwrap_or(true).then_some(facts.mode & allowed);
         let to = format!("{dest}{below}");
+        // Links at `dest` itself are followed, so only the operator may put one there.
+        if matches!(what, FetchedKind::Link(_)) && Path::new(&to) == Path::new(mirror_root) {
+            return Err(outside());
+        }
         plan.fetched.push(Fetched { from: path.clone(), to, mode, what });
     }
     Ok(plan)
@@ -178,6 +194,31 @@ mod tests {
     use super::super::tests::{file_facts, input, plan_with};
     use super::*;
     use crate::protocol::{Observed, PathFacts, Read};
+
+    #[test]
+    fn a_listing_of_the_host_stays_below_dest() {
+        let file = file_facts("aa", 0o6755);
+        let link = PathFacts { kind: PathKind::Link, target: Some("/x".into()), ..file.clone() };
+        let pull = |path: &str, facts: &PathFacts| {
+            let there = |read: &Read| match read {
+                Read::Tree { .. } => Observed::Tree(Some(vec![(path.to_owned(), facts.clone())])),
+                _ => Observed::Path(Some(PathFacts { kind: PathKind::Directory, ..file.clone() })),
+            };
+            let args = json!({ "src": "/etc/a/", "dest": "out", "mode": "pull" });
+            plan_with("synchronize", &input(args), there)
+        };
+        for (path, facts) in [
+            ("/etc/a/../../b", &file),
+            ("/etc/a.yml", &file),
+            ("/b", &file),
+            ("/etc/a", &link),
+            ("/etc/a/.", &link),
+        ] {
+            let error = pull(path, facts).unwrap_err();
+            assert!(format!("{error:?}").contains("lead out of out"), "{path}: {error:?}");
+        }
+        assert_eq!(pull("/etc/a/b", &file).unwrap().fetched[0].mode, Some(0o755));
+    }
 
     #[test]
     fn a_directory_of_the_host_comes_here() {

@@ -234,6 +234,9 @@ pub struct ModulePlan {
     pub changed: Option<bool>,
     /// Files of the host that the control machine gets.
     pub fetched: Vec<Fetched>,
+    /// The directory that `fetched` is mirrored into. The host chooses the names below it, and may
+    /// have put links there: they are never followed.
+    pub mirror_root: Option<String>,
     /// Its result is for who watches: `debug`.
     pub speaks: bool,
 }
