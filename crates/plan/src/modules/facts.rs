@@ -38,36 +38,36 @@ pub fn facts(facts: &Facts) -> Map<String, Json> {
 
 fn system(facts: &Facts) -> Json {
     let machine = &facts.machine;
-    let name = word(&facts.hostname);
+    let name = file_name_word(&facts.hostname);
     let version = if machine.release.is_empty() { &facts.os_version } else { &machine.release };
-    let fqdn = if machine.fqdn.is_empty() { name.clone() } else { word(&machine.fqdn) };
+    let fqdn = if machine.fqdn.is_empty() { name.clone() } else { file_name_word(&machine.fqdn) };
     json!({
         "ansible_hostname": name.split('.').next(),
         "ansible_nodename": name,
         "ansible_fqdn": fqdn,
-        "ansible_domain": fqdn.split_once('.').map_or("", |(_, domain)| domain),
-        "ansible_machine_id": word(&facts.machine_id),
-        "ansible_architecture": word(&facts.architecture),
-        "ansible_machine": word(&facts.architecture),
-        "ansible_userspace_architecture": word(&facts.architecture),
+        "ansible_domain": file_name_word(fqdn.split_once('.').map_or("", |(_, domain)| domain)),
+        "ansible_machine_id": file_name_word(&facts.machine_id),
+        "ansible_architecture": file_name_word(&facts.architecture),
+        "ansible_machine": file_name_word(&facts.architecture),
+        "ansible_userspace_architecture": file_name_word(&facts.architecture),
         "ansible_system": "Linux",
-        "ansible_kernel": word(&facts.kernel),
+        "ansible_kernel": file_name_word(&facts.kernel),
         "ansible_kernel_version": plain_text(&machine.kernel_version),
         "ansible_distribution": distribution(&facts.os_id),
-        "ansible_distribution_version": word(version),
-        "ansible_distribution_major_version": word(major(&facts.os_version)),
-        "ansible_distribution_release": word(&machine.codename),
-        "ansible_distribution_minor_version": word(version.split('.').nth(1).unwrap_or("0")),
+        "ansible_distribution_version": file_name_word(version),
+        "ansible_distribution_major_version": file_name_word(major(&facts.os_version)),
+        "ansible_distribution_release": file_name_word(&machine.codename),
+        "ansible_distribution_minor_version": file_name_word(version.split('.').nth(1).unwrap_or("0")),
         "ansible_distribution_file_variety": os_family(facts),
         "ansible_userspace_bits": if facts.architecture.contains("64") { "64" } else { "32" },
         "ansible_is_chroot": machine.is_chroot,
         "ansible_os_family": os_family(facts),
         "ansible_os_name": plain_text(&facts.os_name),
-        "ansible_pkg_mgr": word(&machine.package_manager),
-        "ansible_service_mgr": word(&facts.service_manager),
+        "ansible_pkg_mgr": file_name_word(&machine.package_manager),
+        "ansible_service_mgr": file_name_word(&facts.service_manager),
         "ansible_local": local(machine),
         "executor_cache": executor_cache(facts),
-        "executor_sha256": word(&facts.executor_sha256),
+        "executor_sha256": file_name_word(&facts.executor_sha256),
         "is_root": facts.is_root,
         "lab_root": facts.lab_root,
     })
@@ -344,7 +344,7 @@ fn date_time(facts: &Facts) -> Json {
 /// Ansible's name of a system (`lib/ansible/module_utils/facts/system/distribution.py`) by its ID in
 /// os-release(5); where Ansible's is not known here, the ID with a capital.
 fn distribution(id: &str) -> String {
-    let id = word(id);
+    let id = file_name_word(id);
     let name = match id.as_str() {
         "almalinux" => "AlmaLinux",
         "amzn" => "Amazon",
@@ -382,7 +382,7 @@ fn os_family(facts: &Facts) -> String {
         () if is(&["alpine"]) => "Alpine".to_owned(),
         () if is(&["arch"]) => "Archlinux".to_owned(),
         () if is(&["suse", "opensuse"]) => "Suse".to_owned(),
-        () => word(&facts.os_id),
+        () => file_name_word(&facts.os_id),
     }
 }
 
@@ -408,6 +408,12 @@ fn word(text: &str) -> String {
         .collect()
 }
 
+/// A [`word`] that can be part of a file name: playbooks include `{{ ansible_os_family }}.yml` and fetch
+/// into `{{ ansible_hostname }}/`.
+fn file_name_word(text: &str) -> String {
+    word(text).replace('/', "_").trim_start_matches('.').to_owned()
+}
+
 /// Without control characters and braces, 256 characters at most.
 fn plain_text(text: &str) -> String {
     text.chars().filter(|each| !each.is_control() && !"{}%".contains(*each)).take(256).collect()
@@ -421,6 +427,31 @@ fn line(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn facts_that_name_files_are_no_paths() {
+        for path in ["../../tmp/x", "/tmp/x", "..", "x..."] {
+            let mut host = Facts::default();
+            for field in [
+                &mut host.hostname,
+                &mut host.os_id,
+                &mut host.os_version,
+                &mut host.architecture,
+                &mut host.service_manager,
+                &mut host.machine.codename,
+                &mut host.machine.package_manager,
+            ] {
+                path.clone_into(field);
+            }
+            let all = facts(&host);
+            let names = "hostname nodename fqdn domain os_family distribution distribution_version \
+                         distribution_release architecture service_mgr pkg_mgr";
+            for name in names.split(' ') {
+                let value = all[&format!("ansible_{name}")].as_str().unwrap();
+                assert!(!value.contains('/') && value != "..", "{name}: {value}");
+            }
+        }
+    }
 
     #[test]
     fn systems_have_the_names_that_playbooks_ask_for() {
