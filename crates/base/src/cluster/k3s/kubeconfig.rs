@@ -6,22 +6,46 @@ use serde_json::{Map, Value as Json, json};
 /// The lists of a kubeconfig whose entries have names.
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
+/// The fields of a cluster or user that are taken from a server. They hold data and nothing else.
+const INLINE_FIELDS: [&str; 6] = [
+    "certificate-authority-data",
+    "client-certificate-data",
+    "client-key-data",
+    "password",
+    "token",
+    "username",
+];
+
+/// Fields that make kubectl run a program, read a local file or talk to someone else. K3s never
+/// writes them.
+const REFUSED_FIELDS: [&str; 8] = [
+    "auth-provider",
+    "certificate-authority",
+    "client-certificate",
+    "client-key",
+    "exec",
+    "insecure-skip-tls-verify",
+    "proxy-url",
+    "tokenFile",
+];
+
 /// The kubeconfig that K3s writes on a server (`server: https://127.0.0.1:6443`; cluster, user and
 /// context called `default`), with `server` as the address and `name` as cluster, user and context.
+/// Only inline certificates and credentials are copied from it.
 ///
 /// # Errors
-/// It is not such a file: what is missing.
+/// It is not such a file: what is missing, or which field makes it unsafe to use.
 pub fn adapted(own: &Json, name: &str, server: &str) -> Result<Json, String> {
     let first = |list: &str, key: &str| {
         let found = own.get(list).and_then(|list| list.get(0)).and_then(|entry| entry.get(key));
-        found.cloned().ok_or_else(|| format!("the server's kubeconfig has no `{list}[0].{key}`"))
+        let found = found.and_then(Json::as_object);
+        inline_fields(
+            found.ok_or_else(|| format!("the server's kubeconfig has no `{list}[0].{key}`"))?,
+        )
     };
     let mut cluster = first("clusters", "cluster")?;
     let user = first("users", "user")?;
-    match cluster.as_object_mut() {
-        Some(cluster) => cluster.insert("server".to_owned(), server.into()),
-        None => return Err("the server's kubeconfig has a cluster that is no mapping".to_owned()),
-    };
+    cluster.insert("server".to_owned(), server.into());
     Ok(json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -31,6 +55,20 @@ pub fn adapted(own: &Json, name: &str, server: &str) -> Result<Json, String> {
         "current-context": name,
         "preferences": {},
     }))
+}
+
+/// Returns the fields of a server's cluster or user entry that are safe to use on another machine.
+fn inline_fields(entry: &Map<String, Json>) -> Result<Map<String, Json>, String> {
+    if let Some(field) = REFUSED_FIELDS.iter().find(|field| entry.contains_key(**field)) {
+        return Err(format!(
+            "the server's kubeconfig has `{field}`, which K3s does not write and which is unsafe \
+             to use on this machine; find out who changed the file, then restart K3s to rewrite it"
+        ));
+    }
+    let inline = entry
+        .iter()
+        .filter(|(name, value)| INLINE_FIELDS.contains(&name.as_str()) && value.is_string());
+    Ok(inline.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
 /// `existing` with the entries of `new`, which take the place of those with the same names. The
@@ -100,6 +138,25 @@ mod tests {
         );
         assert_eq!(adapted["users"][0]["user"]["client-key-data"], "S0VZ");
         assert!(super::adapted(&json!({}), "x", "y").unwrap_err().contains("clusters[0].cluster"));
+    }
+
+    #[test]
+    fn a_server_cannot_make_kubectl_run_programs_or_read_files() {
+        for (list, key, fields) in [
+            ("users", "user", "exec auth-provider tokenFile client-key client-certificate"),
+            ("clusters", "cluster", "proxy-url certificate-authority insecure-skip-tls-verify"),
+        ] {
+            for field in fields.split(' ') {
+                let mut own = own();
+                own[list][0][key][field] = "x".into();
+                let error = adapted(&own, "prod", "https://lb:6443").unwrap_err();
+                assert!(error.contains(&format!("has `{field}`")), "{error}");
+            }
+            let mut other = own();
+            other[list][0][key]["Exec"] = json!({ "command": "x" });
+            other[list][0][key]["extensions"] = json!([]);
+            assert_eq!(adapted(&other, "a", "b"), adapted(&own(), "a", "b"));
+        }
     }
 
     #[test]
