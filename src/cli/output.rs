@@ -14,6 +14,7 @@ use indicatif::{MultiProgress, ProgressDrawTarget};
 use serde::Serialize;
 
 use crate::error::{ExitCode, Failure};
+use crate::report::terminal::printable;
 
 /// How a command shows its result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -25,12 +26,13 @@ pub enum Format {
     Json,
 }
 
-/// Prints text to standard output, with a line end.
+/// Prints text to standard output, with a line end. Control characters are escaped.
 pub fn line(text: &str) -> Result<(), Failure> {
+    let text = printable(text, paints(&std::io::stdout()));
     write_all(text.as_bytes()).and_then(|()| write_all(b"\n"))
 }
 
-/// Writes bytes to standard output.
+/// Writes bytes to standard output as they are: for files and raw values, never for a host's messages.
 pub fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -66,13 +68,14 @@ pub fn at_rest<T>(ask: impl FnOnce() -> T) -> T {
     answer
 }
 
-/// Prints an error text to standard error.
+/// Prints an error text to standard error. Control characters are escaped.
 pub fn error(text: &str) {
+    let text = printable(text, false);
     let painted = if paints(&std::io::stderr()) {
         text.replacen("error:", "\u{1b}[1;31merror:\u{1b}[0m", 1)
             .replace("\nhint:", "\n\u{1b}[36mhint:\u{1b}[0m")
     } else {
-        text.to_owned()
+        text
     };
     // Where standard error is gone there is nobody left to tell.
     let _ = moving().suspend(|| writeln!(std::io::stderr().lock(), "{painted}"));
@@ -139,7 +142,7 @@ pub fn render(table: &mut Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 3));
     }
-    table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+    table.lines().map(|line| printable(line.trim_end(), false)).collect::<Vec<_>>().join("\n")
 }
 
 /// A span of seconds in kubectl's short form: `45s`, `12m`, `3h`, `8d`.
@@ -180,6 +183,13 @@ mod tests {
         assert_eq!(bytes(0), "0 B");
         assert_eq!(bytes(1536), "1.5 KiB");
         assert_eq!(bytes(3 << 30), "3.0 GiB");
+    }
+
+    #[test]
+    fn a_cell_cannot_control_the_terminal() {
+        let mut table = table(["NAME"]);
+        table.add_row(["\u{1b}[2J"]);
+        assert_eq!(render(&mut table), "NAME\n\\u001b[2J");
     }
 
     #[test]

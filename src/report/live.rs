@@ -50,11 +50,11 @@ impl Live {
             }
             Event::Play { hosts, .. } => self.batch.clone_from(hosts),
             Event::Task { name, .. } => {
-                self.say(&format!("{}: {}", named(&self.batch), clean(name)));
+                self.say(&format!("{}: {name}", named(&self.batch)));
                 self.line.iter().for_each(ProgressBar::reset_elapsed);
             }
             Event::Retry { host, task, left } => {
-                self.say(&format!("{host}: {}, {left} more tries", clean(task)));
+                self.say(&format!("{host}: {task}, {left} more tries"));
             }
             Event::Recap { .. } => {
                 self.over = true;
@@ -80,7 +80,7 @@ impl Live {
             line.enable_steady_tick(TICK);
             line
         };
-        self.line.get_or_insert_with(begin).set_message(text.to_owned());
+        self.line.get_or_insert_with(begin).set_message(clean(text));
     }
 
     fn upload(&mut self, host: &str, done_bytes: u64, total_bytes: u64) {
@@ -90,7 +90,7 @@ impl Live {
             if let Ok(style) = ProgressStyle::with_template(template) {
                 bar.set_style(style);
             }
-            bar.set_prefix(host.to_owned());
+            bar.set_prefix(clean(host));
             bar
         });
         bar.set_length(total_bytes);

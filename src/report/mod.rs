@@ -9,6 +9,7 @@ pub mod page;
 pub mod short;
 pub mod sink;
 pub mod style;
+pub(crate) mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod text;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use super::live::Live;
 use super::short::Short;
+use super::terminal::printable;
 use super::text::{Detail, lines};
 use crate::cli::output::{at_rest, moving};
 use crate::run::event::{Event, EventSink, HostRecap};
@@ -64,11 +65,11 @@ impl<W: Write + Send> TextSink<W> {
         if lines.is_empty() {
             return;
         }
-        let out = &mut self.out;
+        let (out, colour) = (&mut self.out, self.detail.style.colour);
         moving().suspend(|| {
             for line in lines {
                 // A reader that went away (`| head`) must not end the run in its middle.
-                let _ = writeln!(out, "{line}");
+                let _ = writeln!(out, "{}", printable(line, colour));
             }
             let _ = out.flush();
         });
@@ -164,7 +165,7 @@ impl<W: Write + Send> EventSink for JsonSink<W> {
     fn event(&mut self, event: &Event) {
         if let Ok(text) = serde_json::to_string(event) {
             // As above: a reader that went away does not end the run.
-            let _ = writeln!(self.out, "{text}");
+            let _ = writeln!(self.out, "{}", printable(&text, false));
             let _ = self.out.flush();
         }
     }

@@ -1,6 +1,7 @@
 //! Events as Ansible shows them: plain lines. Pure: gives text, does not print.
 
 use super::style::{Paint, Style};
+use super::terminal::is_control;
 use crate::run::event::{Event, HostRecap, Status, TaskResult};
 
 /// Width of a banner, as Ansible's on a terminal of 80 columns.
@@ -164,5 +165,5 @@ pub(super) fn counts(host: &HostRecap, columns: &[&Count]) -> String {
 /// What a host says is data: control characters, which could move the cursor or change colours, are
 /// shown as `?`. Line ends and tabs stay.
 pub(super) fn clean(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' && c != '\t' { '?' } else { c }).collect()
+    text.chars().map(|c| if is_control(c) { '?' } else { c }).collect()
 }

@@ -235,3 +235,13 @@ fn a_pull_does_not_write_through_a_link_of_an_earlier_pull() {
     project.succeeds("", tasks);
     assert!(project.path("mirror/logs/marker").is_file());
 }
+
+#[test]
+fn output_does_not_control_the_terminal() {
+    let project = Project::new("166.11");
+    let tasks = "- debug: {msg: '{{ r.stdout }}'}\n- add_host: {name: '{{ r.stdout }}', ansible_connection: unknown}\n\
+                 - {ping: {}, delegate_to: '{{ r.stdout }}'}";
+    let (_, text) = project.play("a\u{1b}]0;title\u{7}\u{9b}2J", tasks);
+    assert!(text.contains("]0;title"), "{text}");
+    assert!(!text.contains(['\u{1b}', '\u{7}', '\u{9b}']), "{text:?}");
+}
