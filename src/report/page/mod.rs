@@ -17,6 +17,9 @@ use html::{escaped, table};
 /// Certificates with fewer days left than this are pointed out.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
 
+/// The first time that RFC 3339 cannot express.
+const YEAR_10000_UNIX_S: u64 = 253_402_300_800;
+
 const STYLE: &str = include_str!("style.css");
 
 /// All that the page shows.
@@ -237,7 +240,9 @@ fn section(title: &str, body: &str) -> String {
 
 /// `2026-11-21 10:45`, in UTC.
 fn date(unix_s: u64) -> String {
-    let time = UNIX_EPOCH.checked_add(Duration::from_secs(unix_s));
+    // A host may report any number, and formatting a later year panics.
+    let time =
+        UNIX_EPOCH.checked_add(Duration::from_secs(unix_s)).filter(|_| unix_s < YEAR_10000_UNIX_S);
     let text = time.map(|at| humantime::format_rfc3339_seconds(at).to_string());
     text.map_or_else(
         || "?".to_owned(),

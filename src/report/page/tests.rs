@@ -95,3 +95,20 @@ fn an_empty_cluster_has_a_page_too() {
     let html = Page { cluster: "x".into(), ..Page::default() }.html();
     assert!(html.contains("quorum lost") && html.contains("None yet"), "{html}");
 }
+
+#[test]
+fn nothing_that_a_host_reports_is_markup_or_ends_the_report() {
+    let markup = || "\"><script>".to_owned();
+    let mut page = page();
+    for node in &mut page.view.nodes {
+        (node.name, node.version, node.internal_ip) = (markup(), markup(), markup());
+        (node.os_image, node.kernel, node.roles) = (markup(), markup(), vec![markup()]);
+    }
+    for (_, certificate) in &mut page.certificates {
+        (certificate.file, certificate.subject) = (markup(), markup());
+        certificate.not_after_unix_s = 1 << 40;
+    }
+    page.runs[0].message = Some(markup());
+    let html = page.html();
+    assert!(!html.contains("<script") && html.contains("<td>?</td>"), "{html}");
+}
