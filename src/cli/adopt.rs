@@ -15,6 +15,7 @@ use crate::inventory::{Inventory, Source, Sources, is_secret_name};
 use crate::pki::files;
 use crate::run::reach::Asked;
 use crate::secret::Secret;
+use crate::template::with_templates_disabled;
 use crate::yaml;
 use look::Living;
 
@@ -164,8 +165,9 @@ fn is_secret(name: &str) -> bool {
 
 /// The inventory as a file has it.
 fn text_of(adopted: &Adopted) -> Result<String, Failure> {
-    let body =
-        yaml::to_text(&adopted.inventory).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    // The hosts chose these values, and an inventory's strings are templates.
+    let inventory = with_templates_disabled(adopted.inventory.clone());
+    let body = yaml::to_text(&inventory).map_err(|why| Failure::new(ExitCode::Error, why))?;
     Ok(format!(
         "# What `k3sup-rs adopt` found. What is not in here stays as it is on the hosts; what is changed here is\n\
          # changed there by `k3sup-rs up`, one server after another.\n{body}"
@@ -257,6 +259,18 @@ fn versions(nodes: &[Node]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_setting_of_a_host_is_no_template_in_the_inventory() {
+        let labels = serde_json::json!(["a={{ 6 * 7 }}"]);
+        let inventory =
+            serde_json::json!({ "all": { "hosts": { "s1": { "node_labels": labels } } } });
+        let text = text_of(&Adopted { inventory, ..Adopted::default() }).unwrap();
+        let inventory = understood("adopted.yaml", &text).unwrap();
+        let vars = &inventory.host("s1").unwrap().vars;
+        let found = crate::template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
+        assert_eq!(found.unwrap().value, labels);
+    }
 
     #[test]
     fn hosts_are_written_as_for_ssh() {
