@@ -81,7 +81,8 @@ fn environment(dir: &Path, endpoints: &[String]) -> String {
         "# Written by k3sup-rs. Use it as: . {}\nexport ETCDCTL_API=3\nexport ETCDCTL_ENDPOINTS={}\n\
          export ETCDCTL_CACERT={}\nexport ETCDCTL_CERT={}\nexport ETCDCTL_KEY={}\n",
         file("etcdctl.env"),
-        endpoints.join(","),
+        // Servers report these, and a shell runs the file.
+        shell_words::quote(&endpoints.join(",")),
         file("ca.crt"),
         file("client.crt"),
         file("client.key"),
@@ -97,4 +98,18 @@ pub fn how_to_reach(inventory_file: &Path, name: &str) -> Result<String, Failure
     Ok(format!(
         "To look at it and to use its store:\n  k3sup-rs status -i {inventory}\n  k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_is_no_shell_code() {
+        let endpoint = "https://a:2379$(echo ran)";
+        let script =
+            environment(Path::new("/bundle"), &[endpoint.to_owned()]) + "echo $ETCDCTL_ENDPOINTS";
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), endpoint);
+    }
 }
