@@ -179,7 +179,11 @@ impl Drive<'_> {
     ) -> Result<(), Failure> {
         servers.unlock().await;
         let mut args = self.verb.args.part(Some(name.to_owned()));
-        let named = |version| json!({ "k3s_version": version, "k3s_channel": null }).to_string();
+        // The version comes from a snapshot, and extra variables are templates.
+        let named = |version| {
+            let vars = json!({ "k3s_version": version, "k3s_channel": null });
+            crate::template::with_templates_disabled(vars).to_string()
+        };
         args.extra_vars.extend(k3s.map(named));
         let finished = playbook::run(&args, "restore.yml", Purpose::Reset { whole: true }).await?;
         playbook::ended(&finished.summary, false)?;

@@ -139,7 +139,12 @@ async fn keep(
     let directory = crate::store::fs::parent(&args.file).to_owned();
     let scratch = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&directory);
     let scratch = scratch.map_err(|error| clusters::failed(&directory, &error))?;
-    let here = scratch.path().join(&chosen.view.name);
+    // A host or a bucket listed the name: it must not be a path.
+    let name = &chosen.view.name;
+    crate::cluster::snapshots::check_file_name(name).map_err(|why| {
+        Failure::new(ExitCode::Error, format!("cannot fetch the snapshot: its name `{name}` {why}"))
+    })?;
+    let here = scratch.path().join(name);
     bring(places, chosen, &here).await?;
     let view = judged(&here, chosen)?;
     match key {

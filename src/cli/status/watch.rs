@@ -175,6 +175,7 @@ impl Screen {
     /// Shows as much of `text` as there is room for.
     fn show(text: &str) {
         let (columns, rows) = output::size().unwrap_or((80, 24));
+        let text = crate::report::terminal::printable(text, false);
         let lines = text.lines().take(rows.saturating_sub(1));
         let lines = lines.map(|line| line.chars().take(columns).collect::<String>());
         // Each line takes the place of the one before: nothing flickers.
