@@ -69,6 +69,20 @@ pub fn lab(net: &str, servers: usize, agents: usize, vars: &str) -> Option<Lab> 
     Some(lab)
 }
 
+/// Returns a lab like [`lab`] whose hosts get this version of K3s.
+pub fn lab_of_version(
+    version: &str,
+    net: &str,
+    servers: usize,
+    agents: usize,
+    vars: &str,
+) -> Option<Lab> {
+    let lab = lab(net, servers, agents, vars)?;
+    let binary = Release::of(version).write(&lab.dir.path().join("release/k3s"));
+    lab.replace_in_inventory(fake(), &binary);
+    Some(lab)
+}
+
 /// A file of the script's beside the hosts' directories.
 pub fn beside(lab: &Lab, name: &str) -> PathBuf {
     lab.dir.path().join("labs").join(&lab.name).join(name)

@@ -36,7 +36,11 @@ def main() -> None:
     """Dispatch on the command line."""
     command = sys.argv[1] if len(sys.argv) > 1 else ""
     args = sys.argv[2:]
-    if command in ("server", "agent"):
+    if command in ("server", "agent") and "--help" in args:
+        from .help import print_flags
+
+        print_flags(command, args)
+    elif command in ("server", "agent"):
         run_node(command, args)
     elif command == "kubectl":
         from .kubectl import kubectl

@@ -1,4 +1,4 @@
-"""`k3s certificate`."""
+"""`k3s certificate`. Source: pkg/cli/cert/cert.go and pkg/server/handlers/cert.go (v1.36)."""
 
 import os
 import re
@@ -10,6 +10,7 @@ from .bootstrap import AUTHORITIES, hash_of, own_cluster
 from .files import ROOT, read, write
 from .help import no_help_topic
 from .log import fatal
+from .server_client import connect, serves_bootstrap_from_disk
 from .state import State, local_nodes
 
 
@@ -34,6 +35,8 @@ def certificate_rotate_ca(args: list[str]) -> None:
     if args == ["--help"]:
         print("OPTIONS:\n   --path value  Directory of the new CAs")
         return
+    with State() as state:
+        connect(state, args)
     data_dir, new = option(args, "--data-dir"), option(args, "--path") + "/tls"
     files = {"service.key": read(f"{new}/service.key")}
     openssl = lambda *words: subprocess.run(["openssl", *words], capture_output=True)
@@ -49,6 +52,9 @@ def certificate_rotate_ca(args: list[str]) -> None:
         files |= {f"{name}.crt": read(crt), f"{name}.key": read(key)}
     with State() as state:
         cluster = own_cluster(state, data_dir)
-        cluster.update(tls=files, ca=files["server-ca.crt"])
-        state.setdefault("first_ca", {})[hash_of(cluster["ca"])] = cluster["ca_hash"]
+        # If every server copies a peer's disk when it starts, none ever loads what the datastore has.
+        all_copy_a_peer = len(cluster["members"]) > 1 and all(server["join_url"] for server in state["started_servers"].values())
+        if not (all_copy_a_peer and serves_bootstrap_from_disk()):
+            cluster.update(tls=files, ca=files["server-ca.crt"])
+            state.setdefault("first_ca", {})[hash_of(cluster["ca"])] = cluster["ca_hash"]
     print("certificates saved to datastore")

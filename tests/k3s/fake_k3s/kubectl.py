@@ -8,7 +8,7 @@ from .bootstrap import own_cluster
 from .etcd import grow_logs
 from .files import DEFAULT_DATA_DIR, ROOT, read, write
 from .nodes import readiness
-from .state import State, alive, local_nodes, quorum
+from .state import State, alive, local_data_dir, local_nodes, quorum
 
 
 def kubectl(args: list[str]) -> None:
@@ -26,7 +26,7 @@ def kubectl(args: list[str]) -> None:
             cluster = state["clusters"].get(json.loads(read(kubeconfig))["cluster"])
             pid = None
         else:
-            cluster = own_cluster(state, base)
+            cluster = own_cluster(state, local_data_dir(state, base))
             mine = local_nodes(state)
             pid = bool(mine)
         apis = [node for node in cluster["nodes"] if alive(state, node) and node not in state.get("no_api", [])] if cluster else []

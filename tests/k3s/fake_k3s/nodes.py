@@ -1,4 +1,8 @@
-"""Kubernetes Node objects: registration, node passwords and readiness."""
+"""Kubernetes Node objects: registration, node passwords and readiness.
+
+Source (v1.36): pkg/server/server.go and pkg/etcd/metadata_controller.go for the labels and annotations, and
+pkg/nodepassword/ for the passwords.
+"""
 
 import os
 import time

@@ -52,6 +52,12 @@ def local_nodes(state: Json) -> list[str]:
     return [node for node, pid in state["alive"].items() if is_alive(pid) and f"{ROOT}/" in read(f"/proc/{pid}/cmdline")]
 
 
+def local_data_dir(state: Json, default: str) -> str:
+    """Return the data directory of the server that is running on this host, or the default."""
+    servers = state.get("started_servers", {})
+    return next((servers[node]["data_dir"] for node in local_nodes(state) if node in servers), default)
+
+
 def quorum(state: Json, cluster: Json) -> bool:
     """Return whether a majority of the voting etcd members is running."""
     voters = [member for member in cluster["members"] if not member["isLearner"]]

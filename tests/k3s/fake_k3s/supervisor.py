@@ -1,4 +1,4 @@
-"""The HTTPS endpoints of a server under `/v1-k3s`."""
+"""The HTTPS endpoints of a server under `/v1-k3s`. Source: pkg/server/handlers/router.go and token.go (v1.36)."""
 
 import base64
 import http.server

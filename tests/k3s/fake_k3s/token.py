@@ -1,4 +1,4 @@
-"""`k3s token`, and the token rotation that a server performs."""
+"""`k3s token`, and the token rotation that a server performs. Source: pkg/server/handlers/token.go (v1.36)."""
 
 from . import release
 from .bootstrap import ca_hash, password_of
@@ -22,6 +22,6 @@ def rotate(state: Json, cluster: Json, data_dir: str, new: str) -> str:
 
 def token_rotate_help() -> None:
     """Print the help of `k3s token rotate`."""
-    if release.minor() < 28:
+    if not release.since("1.25.15", "1.26.10", "1.27.7", "1.28.3"):
         no_help_topic("rotate")
     print("NAME:\n   k3s token rotate - Rotate original server token with a new server token\n\nOPTIONS:\n   --new-token value  New token that replaces existing token")
