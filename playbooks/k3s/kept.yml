@@ -6,7 +6,7 @@
     path: "{{ layout.config_file }}.d"
     state: directory
     mode: "0755"
-  when: k3s_changes | length > 0 or snapshot is defined or bootstrap.action != 'none'
+  when: k3s_changes | length > 0
 - name: Settings that are not so yet
   copy:
     content: "# Written by k3sup-rs: what the inventory says and the files of this K3s do not.\n{{ k3s_changes | to_nice_yaml }}"

@@ -1,46 +1,33 @@
 # The settings of a server on its host, but for how it enters its cluster.
 
-- name: Settings of a K3s that somebody else installed
-  when: k3s_kept
-  vars:
-    k3s_wanted: "{% include 'k3s/server.yaml.j2' %}"
-    k3s_changes: "{{ k3s_wanted | from_yaml | k3s_changes(k3s_settings) }}"
-  block:
-    - name: What is not so yet
-      import_tasks: k3s/kept.yml
 - name: Configuration
-  template:
-    src: k3s/server.yaml.j2
-    dest: "{{ layout.config_file }}"
-    mode: "0600"
-  when: not k3s_kept
-  notify: restart the node
+  import_tasks: k3s/server-config.yml
+- name: Directory of drop-in settings
+  file:
+    path: "{{ layout.config_file }}.d"
+    state: directory
+    mode: "0755"
+  when: k3s_kept and (snapshot is defined or bootstrap.action != 'none')
 - name: S3 for snapshots
   template:
     src: snapshot-s3.yaml.j2
-    dest: "{{ layout.config_dir }}/config.yaml.d/snapshot-s3.yaml"
+    dest: "{{ layout.config_file }}.d/snapshot-s3.yaml"
     mode: "0600"
   no_log: true
   when: snapshot is defined and snapshot.s3 is defined
   notify: restart the node
 - name: No S3 for snapshots when there is none
   file:
-    path: "{{ layout.config_dir }}/config.yaml.d/snapshot-s3.yaml"
+    path: "{{ layout.config_file }}.d/snapshot-s3.yaml"
     state: absent
   when: snapshot is not defined or snapshot.s3 is not defined
   notify: restart the node
-- name: Token for agents alone
-  copy:
-    content: "{{ agent_token }}\n"
-    dest: "{{ layout.config_dir }}/agent-token"
-    mode: "0600"
-  when: agent_token is defined
-  notify: restart the node
+# An adopted server's own settings may name a file at this path.
 - name: No token for agents alone when there is none
   file:
     path: "{{ layout.config_dir }}/agent-token"
     state: absent
-  when: agent_token is not defined
+  when: agent_token is not defined and not k3s_has_agent_token | default(false)
   notify: restart the node
 - name: External datastore
   when: datastore_endpoint is defined and not k3s_kept

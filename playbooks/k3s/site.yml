@@ -263,6 +263,8 @@
   tasks:
     - name: K3s
       import_tasks: k3s/install.yml
+    - name: Check the new settings
+      import_tasks: k3s/check-settings.yml
     - name: Settings of a K3s that somebody else installed
       when: k3s_kept
       vars:

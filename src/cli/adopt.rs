@@ -236,6 +236,14 @@ fn summary(file: &str, living: &Living, adopted: &Adopted, token: &Path) -> Stri
             names.join(", ")
         ));
     }
+    let omitted = adopted.omitted_settings(&living.nodes);
+    if !omitted.is_empty() {
+        lines.push(
+            "settings that stay on their hosts and are not in the inventory; a new node does not get them:"
+                .to_owned(),
+        );
+        lines.extend(omitted.iter().map(|(name, nodes)| format!("  {name}: {}", nodes.join(", "))));
+    }
     if living.external {
         lines.push(
             "the data is in an external datastore; a new server needs `datastore_endpoint`, with `-e @file`"

@@ -156,7 +156,6 @@ fn a_failed_join_is_diagnosed_from_the_log() {
 fn what_cannot_work_is_refused_before_a_host_is_touched() {
     let Some(lab) = lab("88.5", 1, 0, "") else { return };
     for (line, code, expected) in [
-        ("    config: {flanel-backend: none}\n", 5, "did you mean `flannel-backend`?"),
         ("    config: {cluster-init: true}\n", 5, "no second cluster"),
         ("    datastore_endpoint: etcd\n", 5, "must be like postgres://"),
         ("    k3s_version: v1.36.3+k3s1\n", 5, "give one of `k3s_binary`"),

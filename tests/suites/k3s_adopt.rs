@@ -8,24 +8,24 @@ use crate::support::k3s::{fake, state};
 use crate::support::{Lab, shown};
 
 /// A lab whose hosts are up and have nothing on them.
-struct Others {
-    lab: Lab,
+pub(crate) struct Others {
+    pub(crate) lab: Lab,
     /// The inventory of what was adopted.
-    adopted: String,
+    pub(crate) adopted: String,
 }
 
 /// How a node is started: the arguments in its unit, its environment file, its configuration file.
 #[derive(Default)]
-struct Node<'a> {
-    service: &'a str,
-    command: &'a str,
-    flags: &'a [&'a str],
-    environment: &'a str,
-    config: &'a str,
+pub(crate) struct Node<'a> {
+    pub(crate) service: &'a str,
+    pub(crate) command: &'a str,
+    pub(crate) flags: &'a [&'a str],
+    pub(crate) environment: &'a str,
+    pub(crate) config: &'a str,
 }
 
 impl Others {
-    fn new(net: &str, servers: usize, agents: usize) -> Option<Self> {
+    pub(crate) fn new(net: &str, servers: usize, agents: usize) -> Option<Self> {
         let lab = crate::support::k3s::lab(net, servers, agents, "")?;
         let ping = lab.dir.path().join("ping.yml");
         std::fs::write(&ping, "- hosts: all\n  tasks:\n    - ping:\n").unwrap();
@@ -36,7 +36,7 @@ impl Others {
     }
 
     /// Installs and starts K3s on a host, in the form of K3s's own installer.
-    fn install(&self, host: &str, node: &Node<'_>) {
+    pub(crate) fn install(&self, host: &str, node: &Node<'_>) {
         let root = self.lab.host_dir(host);
         let at = |path: &str| {
             let path = root.join(path);
@@ -70,36 +70,47 @@ impl Others {
     }
 
     /// As a person whose home is the lab's directory.
-    fn run(&self, args: &[&str]) -> Output {
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
         self.lab.command(args).env("HOME", self.lab.dir.path()).output().unwrap()
     }
 
     #[track_caller]
-    fn ok(&self, args: &[&str]) -> String {
+    pub(crate) fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
         assert!(output.status.success(), "{}", shown(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn adopt(&self, host: &str, more: &[&str]) -> Output {
+    pub(crate) fn adopt(&self, host: &str, more: &[&str]) -> Output {
         let key = self.lab.dir.path().join("labs").join(&self.lab.name).join("client_key");
         let host = format!("{host}:2222");
         let args = ["adopt", &host, "-i", key.to_str().unwrap(), "-o", &self.adopted];
         self.run(&[&args[..], more].concat())
     }
 
-    fn up(&self, more: &[&str]) -> String {
+    pub(crate) fn up(&self, more: &[&str]) -> String {
         self.ok(&[&["up", "-i", &self.adopted, "--yes"], more].concat())
     }
 
-    fn edit(&self, from: &str, to: &str) {
+    pub(crate) fn edit(&self, from: &str, to: &str) {
         let text = std::fs::read_to_string(&self.adopted).unwrap();
         assert!(text.contains(from), "{text}");
         std::fs::write(&self.adopted, text.replacen(from, to, 1)).unwrap();
     }
 
+    /// Adopts the cluster with the fake as its binary, and returns what `adopt` printed.
+    pub(crate) fn adopt_with_fake(&self) -> String {
+        let adopted = self.adopt(&self.lab.server_address(1), &[]);
+        assert!(adopted.status.success(), "{}", shown(&adopted));
+        let text = std::fs::read_to_string(&self.adopted).unwrap();
+        assert!(!text.contains("s3cret"), "{text}");
+        let version = text.lines().find(|line| line.contains("k3s_version:")).unwrap().to_owned();
+        self.edit(&version, &format!("    k3s_binary: {}", fake()));
+        shown(&adopted)
+    }
+
     /// Every process of K3s by its host: another one after a restart.
-    fn processes(&self) -> String {
+    pub(crate) fn processes(&self) -> String {
         state(&self.lab)["alive"].to_string()
     }
 
@@ -130,13 +141,7 @@ impl Others {
 
     /// Adopts the cluster, runs `up` twice without a change or a restart, and adds an agent.
     fn is_adopted_and_grows(&self, nodes: usize) {
-        let adopted = self.adopt(&self.lab.server_address(1), &[]);
-        assert!(adopted.status.success(), "{}", shown(&adopted));
-        let text = std::fs::read_to_string(&self.adopted).unwrap();
-        assert!(!text.contains("s3cret"), "{text}");
-        let version = text.lines().find(|line| line.contains("k3s_version:")).unwrap().to_owned();
-        self.edit(&version, &format!("    k3s_binary: {}", fake()));
-
+        self.adopt_with_fake();
         let (before, files) = (self.processes(), self.files());
         for _ in 0..2 {
             let said = self.up(&["--diff"]);
@@ -158,7 +163,7 @@ impl Others {
     }
 
     #[track_caller]
-    fn verb(&self, args: &[&str]) {
+    pub(crate) fn verb(&self, args: &[&str]) {
         self.ok(&[args, &["-i", &self.adopted, "--yes"]].concat());
     }
 
@@ -329,4 +334,26 @@ fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status}");
     let second = lab.up(&[]);
     assert_eq!(second.matches("changed=0").count(), 3, "{second}");
+}
+
+#[test]
+fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
+    let Some(others) = Others::new("88.200", 1, 0) else { return };
+    let agent_token = others.lab.host_dir("server1").join("etc/rancher/k3s/agent-token");
+    std::fs::create_dir_all(agent_token.parent().unwrap()).unwrap();
+    std::fs::write(&agent_token, "of-agents\n").unwrap();
+    let config = format!(
+        "cluster-init: true\ntoken: s3cret\nflag-of-the-future: tuned\nagent-token-file: {}\n",
+        agent_token.display()
+    );
+    let node = Node { service: "k3s", command: "server", config: &config, ..Node::default() };
+    others.install("server1", &node);
+
+    let printed = others.adopt_with_fake();
+    assert!(printed.contains("  agent-token-file: server1"), "{printed}");
+    let inventory = std::fs::read_to_string(&others.adopted).unwrap();
+    assert!(inventory.contains("flag-of-the-future: tuned"), "{inventory}");
+    let up = others.up(&[]);
+    assert!(up.contains("changed=0"), "{up}");
+    assert!(agent_token.exists());
 }

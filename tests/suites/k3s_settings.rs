@@ -126,3 +126,53 @@ fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
     lab.up(&[]);
     assert_ne!(there(&lab)["data"]["etcd-s3-bucket"], secret["data"]["etcd-s3-bucket"]);
 }
+
+fn server_config(lab: &Lab) -> String {
+    std::fs::read_to_string(lab.host_dir("server1").join("etc/rancher/k3s/config.yaml")).unwrap()
+}
+
+/// Checks that `up` with this `config` on `host` fails without restarting a node, and returns its output.
+#[track_caller]
+fn refused_before_a_restart(lab: &Lab, host: &str, config: &str) -> String {
+    let running = state(lab)["alive"].clone();
+    let (plain, configured) = (format!("{host}: {{"), format!("{host}: {{config: {config}, "));
+    lab.replace_in_inventory(&plain, &configured);
+    let output = lab.refused("up", &[], 2);
+    assert_eq!(state(lab)["alive"], running, "a node was restarted");
+    lab.replace_in_inventory(&configured, &plain);
+    output
+}
+
+#[test]
+fn a_setting_of_a_newer_k3s_works_and_a_typo_does_not() {
+    let Some(lab) = k3s::lab_of_version("v1.99.0+k3s1", "87.200", 1, 1, "") else { return };
+    lab.up(&[]);
+    // A server would skip the typo, and an agent would exit.
+    let typo = refused_before_a_restart(&lab, "server1", "{flanel-backend: none}");
+    assert!(typo.contains("no server setting `flanel-backend`"), "{typo}");
+    assert!(typo.contains("did you mean `flannel-backend`?"), "{typo}");
+    let agent = refused_before_a_restart(&lab, "agent1", "{flag-of-the-future: tuned}");
+    assert!(agent.contains("no agent setting `flag-of-the-future`"), "{agent}");
+
+    lab.replace_in_inventory("server1: {", "server1: {config: {flag-of-the-future: tuned}, ");
+    lab.up(&[]);
+    assert!(server_config(&lab).contains("flag-of-the-future: tuned"));
+}
+
+#[test]
+fn a_setting_that_an_old_server_would_exit_on_is_refused() {
+    let Some(lab) = k3s::lab_of_version("v1.21.3+k3s1", "87.211", 1, 0, "") else { return };
+    lab.up(&[]);
+    let output =
+        refused_before_a_restart(&lab, "server1", "{etcd-arg: [a=b], disable-agent: false}");
+    assert!(output.contains("no server setting `etcd-arg`."), "{output}");
+    assert!(!server_config(&lab).contains("etcd-arg"));
+}
+
+#[test]
+fn a_setting_that_a_server_would_skip_gets_a_warning() {
+    let vars = "    config: {etcd-snapshot-compress: true}\n";
+    let Some(lab) = k3s::lab_of_version("v1.22.4+k3s1", "88.201", 1, 0, vars) else { return };
+    let output = lab.up(&[]);
+    assert!(output.contains("no `etcd-snapshot-compress` and ignores it"), "{output}");
+}

@@ -12,6 +12,7 @@ macro_rules! built_in {
 built_in![
     "playbooks/firewall-close.yml",
     "playbooks/firewall.yml",
+    "playbooks/k3s/check-settings.yml",
     "playbooks/k3s/download.yml",
     "playbooks/k3s/forget-node.yml",
     "playbooks/certificate-rotate-ca-drop.yml",
@@ -34,6 +35,7 @@ built_in![
     "playbooks/k3s/replace.yml",
     "playbooks/k3s/reset.yml",
     "playbooks/k3s/restart-server.yml",
+    "playbooks/k3s/server-config.yml",
     "playbooks/k3s/step-back.yml",
     "playbooks/k3s/restart.yml",
     "playbooks/k3s/restore.yml",

@@ -93,7 +93,7 @@ pub use context::{Connector, Options, PlayDefaults};
 pub use fleet::{Fleet, FleetHost};
 pub use inspect::inspect;
 pub use journal::{Beginning, Ending, Journal};
-pub use k3s::{Named, k3s_named, k3s_newest, k3s_versions};
+pub use k3s::{Named, k3s_named, k3s_newest, k3s_supervisor, k3s_versions};
 pub use library::{Found, Library, Shared};
 pub use listing::{ListedPlay, ListedTask, list};
 pub use lock::VerbLock;

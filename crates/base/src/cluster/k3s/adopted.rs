@@ -1,6 +1,6 @@
 //! The inventory of a K3s cluster that somebody else made, from what its nodes say. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json, json};
 
@@ -20,6 +20,26 @@ const OF_A_NODE: [&str; 10] = [
     "node-ip",
     "node-label",
     "node-taint",
+];
+
+/// Settings that name one of the node's own addresses, unless they are a wildcard.
+const ADDRESSES: [&str; 3] = ["advertise-address", "apiserver-bind-address", "bind-address"];
+
+/// Settings that the inventory expresses through other variables, or that each run decides.
+const EXPRESSED_ELSEWHERE: [&str; 13] = [
+    "cluster-init",
+    "datastore-endpoint",
+    "disable-apiserver",
+    "disable-controller-manager",
+    "disable-etcd",
+    "disable-scheduler",
+    "node-ip",
+    "node-label",
+    "node-name",
+    "node-taint",
+    "server",
+    "token",
+    "token-file",
 ];
 
 /// A node of the cluster.
@@ -93,6 +113,29 @@ pub fn inventory(name: &str, nodes: &[Node], is_secret: impl Fn(&str) -> bool) -
     }
     adopted.inventory = json!({ "all": { "vars": vars, "children": children } });
     adopted
+}
+
+impl Adopted {
+    /// Returns the settings of `nodes` that are not in the inventory, each with the nodes that have it.
+    ///
+    /// They stay in force on those hosts, but a new node does not get them. [`Adopted::secrets`] are not
+    /// repeated here.
+    pub fn omitted_settings<'a>(&self, nodes: &'a [Node]) -> BTreeMap<&'a str, Vec<&'a str>> {
+        let mut omitted: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for node in nodes {
+            let group = if node.is_server { "servers" } else { "agents" };
+            let config = self.inventory.pointer(&format!("/all/children/{group}/vars/config"));
+            for name in node.installed.iter().flat_map(|installed| installed.settings.keys()) {
+                let is_covered = config.is_some_and(|config| config.get(name).is_some())
+                    || self.secrets.contains(name)
+                    || EXPRESSED_ELSEWHERE.contains(&name.as_str());
+                if !is_covered {
+                    omitted.entry(name).or_default().push(&node.name);
+                }
+            }
+        }
+        omitted
+    }
 }
 
 /// What is equal in all of them.
@@ -176,7 +219,9 @@ fn config(
             secrets.insert(name.clone());
             return false;
         }
-        may_be_said && !OF_A_NODE.contains(&name.as_str())
+        let is_own_address =
+            ADDRESSES.contains(&name.as_str()) && !matches!(value.as_str(), Some("0.0.0.0" | "::"));
+        may_be_said && !OF_A_NODE.contains(&name.as_str()) && !is_own_address
     });
     shared
 }
@@ -233,6 +278,22 @@ mod tests {
         } });
         assert_eq!(adopted.inventory, expected);
         assert_eq!(adopted.secrets, BTreeSet::from(["etcd-s3-secret-key".to_owned()]));
+    }
+
+    #[test]
+    fn every_setting_is_in_the_inventory_or_reported() {
+        let shared = [("newer-flag", "1"), ("data-dir", "/data"), ("bind-address", "10.0.0.1")];
+        let first = [&shared[..], &[("kubelet-arg", "max-pods=9"), ("token", "x")]].concat();
+        let nodes = [node("s1", true, &first), node("s2", true, &shared)];
+        let adopted = inventory("x", &nodes, |_| false);
+        let config = adopted.inventory.pointer("/all/children/servers/vars/config");
+        assert_eq!(config, Some(&json!({ "newer-flag": "1" })));
+        let expected = [
+            ("bind-address", vec!["s1", "s2"]),
+            ("data-dir", vec!["s1", "s2"]),
+            ("kubelet-arg", vec!["s1"]),
+        ];
+        assert_eq!(adopted.omitted_settings(&nodes), BTreeMap::from(expected));
     }
 
     #[test]

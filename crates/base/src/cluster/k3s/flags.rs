@@ -1,7 +1,8 @@
 //! K3s's settings: what an inventory may say in `config`, for servers and for agents.
 //!
-//! K3s skips an unknown key of a server and dies of one of an agent, and finds out at the join that
-//! servers differ; here all of it is found before a host is touched.
+//! K3s finds out only at the join that servers differ; here that is found before a host is touched. A
+//! setting that is not listed here may belong to a newer K3s, so it is not an error: the K3s binary on
+//! the host is asked about it (`playbooks/k3s/check-settings.yml`).
 
 use std::collections::BTreeMap;
 
@@ -90,6 +91,7 @@ const SERVER: &[&str] = &[
     "etcd-snapshot-name",
     "etcd-snapshot-schedule-cron",
     "etcd-snapshot-reconcile-interval",
+    "etcd-snapshot-restrictions",
     "etcd-snapshot-retention",
     "etcd-snapshot-dir",
     "etcd-snapshot-compress",
@@ -212,16 +214,21 @@ fn wrong(role: Role, key: &str) -> Option<String> {
     if let Some((_, instead)) = OWN.iter().find(|(own, _)| *own == name) {
         return Some(format!("`{name}` cannot be set in `config`: {instead}"));
     }
-    let known = || NODE.iter().chain(SERVER).chain(AGENT).copied();
     // What is only for the others is left out of a node's file, so that one `config` does for all.
-    if known().any(|known| known == name) {
-        let misplaced = role == Role::Server && AGENT.contains(&name);
-        return misplaced.then(|| format!("`{name}` is a setting of agents"));
+    let misplaced = role == Role::Server && AGENT.contains(&name);
+    misplaced.then(|| format!("`{name}` is a setting of agents"))
+}
+
+/// Returns a warning if `name` is not a K3s setting that this program knows, with the closest known name.
+pub fn unknown_setting_warning(name: &str) -> Option<String> {
+    let known = || NODE.iter().chain(SERVER).chain(AGENT).copied();
+    if known().chain(OWN.iter().map(|(own, _)| *own)).any(|known| known == name) {
+        return None;
     }
-    Some(match crate::yaml::did_you_mean(name, known()) {
-        Some(near) => format!("K3s has no setting `{name}`: did you mean `{near}`?"),
-        None => format!("K3s has no setting `{name}`"),
-    })
+    let suggestion = crate::yaml::did_you_mean(name, known())
+        .map(|near| format!(": did you mean `{near}`?"))
+        .unwrap_or_default();
+    Some(format!("`{name}` is not a K3s setting that this k3sup-rs knows{suggestion}"))
 }
 
 /// The settings of `config` that a node with `role` has: an agent dies of a server's.
@@ -319,12 +326,7 @@ mod tests {
                 "`with-node-id` cannot be set in `config`: a node is called what its host is called in the \
                  inventory, where no two have the same name",
             ),
-            (
-                Role::Server,
-                json!({ "flanel-backend": "x" }),
-                "K3s has no setting `flanel-backend`: did you mean `flannel-backend`?",
-            ),
-            (Role::Agent, json!({ "qwertyuiop": 1 }), "K3s has no setting `qwertyuiop`"),
+            (Role::Server, json!({ "setting-of-a-newer-k3s": "x" }), ""),
             (
                 Role::Server,
                 json!({ "cluster-init": true }),
@@ -340,6 +342,15 @@ mod tests {
             assert_eq!(check(role, &map(config)).join("\n"), expected);
         }
         assert!(check(Role::Server, &map(json!({ "log": "/x" })))[0].contains("ready at once"));
+    }
+
+    #[test]
+    fn an_unknown_setting_gets_a_warning_with_a_suggestion() {
+        assert_eq!(unknown_setting_warning("flannel-backend"), None);
+        assert_eq!(unknown_setting_warning("data-dir"), None);
+        let warning = |name| unknown_setting_warning(name).unwrap();
+        assert!(warning("flanel-backend").ends_with("did you mean `flannel-backend`?"));
+        assert!(warning("qwertyuiop").ends_with("that this k3sup-rs knows"));
     }
 
     #[test]

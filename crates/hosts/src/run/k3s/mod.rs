@@ -5,9 +5,10 @@ mod download;
 mod elf;
 mod installed;
 mod source;
+mod supervisor;
 mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json, json};
 
@@ -19,9 +20,11 @@ use crate::cluster::k3s::flags;
 use crate::cluster::layout::{Distribution, Role, kept};
 use crate::cluster::snapshots::endpoint;
 use crate::error::{ExitCode, Failure};
+use crate::protocol::Facts;
 use crate::template::{Engine, Var, Vars};
 pub use source::{Named, k3s_named, k3s_newest};
 use source::{Said, Sources};
+pub use supervisor::k3s_supervisor;
 use versions::Choice;
 pub use versions::k3s_versions;
 
@@ -62,6 +65,10 @@ struct Host {
     datastore: Json,
     /// What is known of a K3s that somebody else installed.
     installed: BTreeMap<String, Var>,
+    /// The names in `config` that the K3s on the host is not configured with yet.
+    new_settings: Vec<String>,
+    /// The address at which a server reaches its own supervisor, if that is not the usual one.
+    supervisor: Option<String>,
 }
 
 impl Run<'_> {
@@ -71,13 +78,18 @@ impl Run<'_> {
     /// Settings that servers do not share are kept for who asks: [`Run::refuse_k3s_differences`].
     ///
     /// # Errors
-    /// Settings that K3s does not have; no K3s to be had.
+    /// Settings that `config` may not have; no K3s to be had.
     pub(super) async fn prepare_k3s(&mut self) -> Result<(), Failure> {
         if self.fleet.distribution != Distribution::K3s {
             return Ok(());
         }
         let hosts = self.k3s_hosts()?;
         check(&hosts)?;
+        let new_settings: BTreeSet<&String> =
+            hosts.iter().flat_map(|host| &host.new_settings).collect();
+        for warning in new_settings.iter().filter_map(|name| flags::unknown_setting_warning(name)) {
+            self.context.warn(warning);
+        }
         self.cluster.differences = differences(&hosts);
         let has_endpoint = |host: &Host| host.role == Role::Server && !host.endpoint.is_empty();
         self.cluster.external = hosts.iter().any(has_endpoint) || self.has_datastore();
@@ -92,7 +104,10 @@ impl Run<'_> {
         };
         let mut choices = choices.into_iter();
         for host in hosts {
-            let place = self.cluster.places.get_mut(&host.name);
+            let mut place = self.cluster.places.get_mut(&host.name);
+            if let (Some(place), Some(supervisor)) = (&mut place, host.supervisor) {
+                place.supervisor = supervisor;
+            }
             if let Some(node) = place.and_then(|place| place.k3s.as_mut()) {
                 node.has_kubelet &= host.config.get("disable-agent") != Some(&Json::Bool(true));
             }
@@ -104,6 +119,10 @@ impl Run<'_> {
             vars.insert("k3s_datastore".to_owned(), Var::Plain(host.datastore));
             vars.insert("k3s_external".to_owned(), Var::Plain(self.cluster.external.into()));
             vars.extend(host.installed);
+            let is_unknown = |name: &&String| flags::unknown_setting_warning(name).is_some();
+            let unknown: Vec<&String> = host.new_settings.iter().filter(is_unknown).collect();
+            vars.insert("k3s_unknown_settings".to_owned(), Var::Plain(json!(unknown)));
+            vars.insert("k3s_new_settings".to_owned(), Var::Plain(json!(host.new_settings)));
             if let Some(choice) = choices.next() {
                 let source = sources.resolve(&host.said, &host.architecture, &choice).await?;
                 let is_empty = |key: &str| source.get(key).is_none_or(|value| value == "");
@@ -179,6 +198,10 @@ impl Run<'_> {
             hosts.push(Host {
                 name: host.name().to_owned(),
                 role,
+                new_settings: new_settings(role, &config, facts),
+                supervisor: (role == Role::Server)
+                    .then(|| k3s_supervisor(engine, &vars, facts))
+                    .flatten(),
                 config,
                 secret,
                 endpoint: endpoint.to_owned(),
@@ -194,6 +217,18 @@ impl Run<'_> {
         }
         Ok(hosts)
     }
+}
+
+/// Returns the names in `config` that apply to `role` and that the host's K3s is not configured with yet.
+///
+/// Only these are checked against the binary, so a run that changes nothing does not start it.
+fn new_settings(role: Role, config: &Map<String, Json>, facts: &Facts) -> Vec<String> {
+    let installed = facts.k3s.iter().find(|installed| installed.role() == role);
+    flags::of_role(role, config)
+        .keys()
+        .map(|key| key.strip_suffix('+').unwrap_or(key).to_owned())
+        .filter(|name| installed.is_none_or(|installed| !installed.settings.contains_key(name)))
+        .collect()
 }
 
 fn value(engine: &Engine, vars: &Vars, expression: &str) -> Result<(Json, bool), String> {
@@ -271,6 +306,8 @@ mod tests {
             said: Said::default(),
             datastore: Json::Null,
             installed: BTreeMap::new(),
+            new_settings: Vec::new(),
+            supervisor: None,
         }
     }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value as Json};
 use super::super::json::{from_json, to_json};
 use super::{add_filter, invalid, items_of, text_of};
 use crate::cluster::k3s::installed;
-use crate::cluster::rolling::skew::store_refusal;
+use crate::cluster::rolling::skew::{Version, store_refusal};
 use crate::version::of_k3s;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -22,6 +22,11 @@ pub(super) fn register(env: &mut Environment<'static>) {
         with_environment(&text_of(text)?, &args.need("variables")?).map(Value::from)
     });
     add_filter(env, "assignments", |list, _| assignments(list));
+    add_filter(env, "k3s_since", |output, args| {
+        let releases: Result<Vec<String>, Error> =
+            items_of(&args.need("releases")?)?.iter().map(text_of).collect();
+        is_since(&text_of(output)?, &releases?).map(Value::from)
+    });
     add_filter(env, "k3s_data_refusal", |from, args| {
         Ok(Value::from(data_refusal(&text_of(from)?, &args.need_text("to")?)))
     });
@@ -82,9 +87,45 @@ fn data_refusal(from: &str, to: &str) -> String {
     versions.and_then(|(from, to)| store_refusal(&from, &to)).unwrap_or_default()
 }
 
+/// Returns whether the K3s that printed `output` for `--version` has a change that first appeared in
+/// `releases`, one for each minor version that received it. Later minor versions have the change, and a
+/// build whose version cannot be read is assumed to have it.
+fn is_since(output: &str, releases: &[String]) -> Result<bool, Error> {
+    let firsts: Option<Vec<Version>> = releases.iter().map(|text| Version::parse(text)).collect();
+    let firsts = firsts.ok_or_else(|| invalid("a release is not a version such as 1.30.11"))?;
+    let Some(text) = of_k3s(output.as_bytes()) else { return Ok(true) };
+    let Some(version) = Version::parse(&text) else { return Ok(true) };
+    let is_same_minor = |release: &str| {
+        let minor = |text: &str| text.split('.').nth(1).map(str::to_owned);
+        minor(release) == minor(&text)
+    };
+    Ok(match releases.iter().zip(&firsts).find(|(release, _)| is_same_minor(release)) {
+        Some((_, first)) => version >= *first,
+        None => firsts.iter().all(|first| version > *first),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backported_change_is_found_in_each_minor_version() {
+        let releases = ["1.30.11", "1.31.7"].map(str::to_owned);
+        for (version, expected) in [
+            ("v1.29.15+k3s1", false),
+            ("v1.30.10+k3s1", false),
+            ("v1.30.11+k3s1", true),
+            ("v1.31.6+k3s2", false),
+            ("v1.31.7+k3s1", true),
+            ("v1.32.0+k3s1", true),
+            ("dev", true),
+        ] {
+            let output = format!("k3s version {version} (ab)\ngo version go1.24");
+            assert_eq!(is_since(&output, &releases).unwrap(), expected, "{version}");
+        }
+        assert!(is_since("", &["soon".to_owned()]).is_err());
+    }
 
     #[test]
     fn an_older_etcd_is_refused_and_what_is_not_known_is_not() {

@@ -1,0 +1,32 @@
+//! The address at which commands on a K3s server reach that server's supervisor.
+
+use crate::cluster::layout::Role;
+use crate::limits::SUPERVISOR_PORT;
+use crate::protocol::Facts;
+use crate::run::address::{said, server_port, server_url};
+use crate::template::{Engine, Vars};
+
+/// Returns the supervisor's `address:port` if it is not the node's address with the inventory's port.
+///
+/// The settings come from the inventory, or else from the K3s on the host. With a `bind-address` other than
+/// the node's, K3s also listens on loopback, which unlike that address is always in its certificate (k3s
+/// `pkg/cluster/https.go`).
+pub fn k3s_supervisor(engine: &Engine, vars: &Vars, facts: &Facts) -> Option<String> {
+    let installed = facts.k3s.iter().find(|installed| installed.role() == Role::Server);
+    let setting = |name: &str| {
+        said(engine, vars, &format!("(config | default({{}}))['{name}']"))
+            .or_else(|| Some(installed?.setting(name)?.to_owned()))
+    };
+    let port = |name: &str| setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
+    let port = port("supervisor-port").or_else(|| port("https-listen-port"));
+    let port = port.unwrap_or(SUPERVISOR_PORT);
+    let node_ip = said(engine, vars, "node_ip").or_else(|| facts.default_address.clone())?;
+    let address = match setting("bind-address") {
+        Some(bind) if ![node_ip.as_str(), "0.0.0.0", "::"].contains(&bind.as_str()) => {
+            if bind.contains(':') { "::1" } else { "127.0.0.1" }
+        }
+        _ if port == server_port(engine, vars) => return None,
+        _ => node_ip.as_str(),
+    };
+    Some(server_url(address, port).trim_start_matches("https://").to_owned())
+}

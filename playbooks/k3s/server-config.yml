@@ -1,0 +1,26 @@
+# Writes a server's K3s settings. The files of an adopted server are left as they are (kept.yml).
+
+- name: Check the new settings
+  import_tasks: k3s/check-settings.yml
+- name: Settings of a K3s that somebody else installed
+  when: k3s_kept
+  vars:
+    k3s_wanted: "{% include 'k3s/server.yaml.j2' %}"
+    k3s_changes: "{{ k3s_wanted | from_yaml | k3s_changes(k3s_settings) }}"
+  block:
+    - name: What is not so yet
+      import_tasks: k3s/kept.yml
+- name: Configuration
+  template:
+    src: k3s/server.yaml.j2
+    dest: "{{ layout.config_file }}"
+    mode: "0600"
+  when: not k3s_kept
+  notify: restart the node
+- name: Token for agents alone
+  copy:
+    content: "{{ agent_token }}\n"
+    dest: "{{ layout.config_dir }}/agent-token"
+    mode: "0600"
+  when: agent_token is defined
+  notify: restart the node
