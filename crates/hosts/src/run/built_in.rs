@@ -99,6 +99,7 @@ built_in![
     "templates/k3s/killall.sh.j2",
     "templates/k3s/logrotate.j2",
     "templates/k3s/register.yaml.j2",
+    "templates/k3s/remove-files.sh.j2",
     "templates/k3s/server.yaml.j2",
     "templates/k3s/service.env.j2",
     "templates/k3s/snapshot-monitor.yaml.j2",
