@@ -21,6 +21,17 @@
       fail:
         msg: "K3s on this server has no `k3s certificate rotate-ca`. Nothing was touched. Upgrade first: k3sup-rs upgrade"
       when: "'--path' not in k3s_help.stdout | default('')"
+    - name: Check the K3s version
+      import_tasks: k3s/bootstrap-source.yml
+    # The releases of September 2024 drop the cluster's passwords from the datastore (k3s pkg/server/cert.go, `defaultBootstrap`).
+    - name: Refuse a K3s whose rotation is broken
+      fail:
+        msg: >-
+          {{ inventory_hostname }} has {{ k3s_version_output.stdout.splitlines()[0] }}, whose `certificate rotate-ca` keeps servers from
+          starting. Nothing was changed. Upgrade to a later patch release first: k3sup-rs upgrade
+      when: k3s_version_output.stdout is search('version v1[.](28[.]14|29[.]9|30[.]5|31[.][01])[+-]')
+    - name: Wait for a running re-encryption
+      import_tasks: k3s/reencryption-wait.yml
 
 - name: One server
   hosts: servers

@@ -18,6 +18,8 @@
           K3s on this host has no `k3s certificate rotate`: it came in December 2021. Nothing was touched. Upgrade first: k3sup-rs upgrade.
           Or run k3sup-rs restart: a start makes anew what has less than 90 days left.
       when: k3s_help.rc != 0
+    - name: Wait for a running re-encryption
+      import_tasks: k3s/reencryption-wait.yml
 
 - name: Servers, one after another, the leader last
   hosts: servers

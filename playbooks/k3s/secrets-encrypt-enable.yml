@@ -1,77 +1,110 @@
-# What `k3sup-rs secrets-encrypt enable` does with a cluster that runs: one server makes the first key, all are restarted with the setting, and
-# then every Secret is written again. Killed at any point: run it again.
+# `k3sup-rs secrets-encrypt enable` on a running cluster: one server stores an encryption configuration without a key, all servers are
+# restarted with the setting, and a key rotation then encrypts every Secret. If it is interrupted, run it again.
 
-- name: What the cluster says
+# `order: rolling` also checks, before anything changes, that the servers can be restarted one at a time.
+- name: Check the cluster
   hosts: servers
+  order: rolling
   any_errors_fatal: true
   tasks:
-    - name: The inventory wants it, too
+    - name: Require the setting in the inventory
       fail:
         msg: >-
           a server that joins later must have the setting. Put `secrets-encryption: true` into `config` of all servers first; nothing was touched
       when: not k3s_config['secrets-encryption'] | default(false) | bool
-    - name: How Secrets are kept
+    - name: Inspect the encryption
       import_tasks: k3s/secrets-encrypt-status.yml
+      vars:
+        encryption_may_be_pending: true
+    # The configuration that is written below names the agents' token only if the inventory has it.
+    - name: Check the agents' token
+      import_tasks: k3s/token-of-agents.yml
+      when: not k3s_kept and not encryption.enable | default(false)
 
-- name: The first key
+- name: Store the encryption configuration
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Make it
-      command:
-        argv: ["{{ layout.binary }}", secrets-encrypt, enable, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
-        timeout: 120
-      run_once: true
-      register: made
-      failed_when: false
-      when: encryption.enable is not defined
-    - name: An old K3s cannot
-      fail:
-        msg: >-
-          K3s refuses: {{ made.stderr }}. It turns encryption on in a cluster that runs in 1.33.10, 1.34.6, 1.35.3 and later. Nothing was
-          changed. Upgrade first: k3sup-rs upgrade
-      run_once: true
-      when: made.rc | default(0) != 0
+    - name: Prepare the datastore
+      # Once a server runs with the setting, the datastore has the configuration.
+      when:
+        - inventory_hostname == encryption_server
+        - encryption_nodes | selectattr('status.enable', 'defined') | list | length == 0
+      block:
+        - name: Refuse to replace existing keys
+          fail:
+            msg: >-
+              {{ encryption_nodes | selectattr('has_keys') | map(attribute='name') | join(', ') }} has encryption keys, but no API server
+              runs with `secrets-encryption`. Enabling it anew would replace keys that Secrets may be encrypted with. Nothing was
+              changed. To use these keys again: k3sup-rs up
+          when: encryption_nodes | selectattr('has_keys') | list | length > 0
+        # K3s saves the configuration to the datastore only when it creates this file, and an interrupted run may not have got that far.
+        - name: Remove the keyless configuration of an interrupted run
+          file:
+            path: "{{ layout.data_dir }}/server/cred/encryption-config.json"
+            state: absent
+        - name: Create the encryption configuration
+          command:
+            argv: ["{{ layout.binary }}", secrets-encrypt, enable, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+            timeout: 120
+          register: made
+          failed_when: false
+        - name: Report that K3s refused
+          fail:
+            msg: >-
+              K3s refuses: {{ made.stderr }}. It turns encryption on in a cluster that runs in 1.33.10, 1.34.6, 1.35.3 and later. No server
+              was restarted. If this one is older, upgrade first: k3sup-rs upgrade
+          when: made.rc | default(0) != 0
 
-- name: Servers, one after another, the leader last
+# A server without etcd compares `secrets-encryption` with an etcd server at every start (k3s pkg/cluster/bootstrap.go,
+# `compareConfig`), so those get the setting first.
+- name: Apply the setting on etcd servers, one at a time
   hosts: servers
   order: rolling
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Configuration
-      template:
-        src: k3s/server.yaml.j2
-        dest: "{{ layout.config_file }}"
-        mode: "0600"
-      when: not encryption.enable | default(false)
-    - name: Restart
-      import_tasks: k3s/restart-server.yml
-      when: not encryption.enable | default(false)
+    - name: Apply the setting
+      when: not encryption.enable | default(false) and inventory_hostname in (servers | selectattr('store') | map(attribute='name'))
+      block: &apply_setting
+        - name: Write the configuration
+          import_tasks: k3s/server-config.yml
+        - name: Restart
+          import_tasks: k3s/restart-server.yml
+  handlers: &already_restarted
+    - name: Note the restart
+      listen: restart the node
+      debug:
+        msg: restarted with the new configuration
 
-- name: All Secrets
+- name: Apply the setting on the other servers, one at a time
+  hosts: servers
+  serial: 1
+  any_errors_fatal: true
+  tasks:
+    - name: Apply the setting
+      when: not encryption.enable | default(false) and inventory_hostname not in (servers | selectattr('store') | map(attribute='name'))
+      block: *apply_setting
+  handlers: *already_restarted
+
+- name: Encrypt all Secrets
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: How Secrets are kept now
+    - name: Inspect the encryption with the setting
       import_tasks: k3s/secrets-encrypt-status.yml
-    - name: New key
+    - name: Require the same configuration everywhere
+      fail:
+        msg: >-
+          the servers have different encryption configurations, so no key was generated and no Secret was encrypted. Compare
+          server/cred/encryption-config.json on the servers, and check that each runs with `secrets-encryption`.
+      run_once: true
+      when: not ansible_check_mode and not encryption.enable | default(false) and not (encryption_in_sync and encryption.hashmatch | default(false))
+    - name: Schedule the restarts
+      set_fact:
+        encryption_restarts: "{{ not (encryption.enable | default(false) and encryption.hashmatch | default(false) and encryption_in_sync) }}"
+    - name: Generate the first key
       import_tasks: k3s/secrets-encrypt-rotate.yml
       when: not encryption.enable | default(false)
 
-- name: Servers, one after another, with the key that Secrets are written with
-  hosts: servers
-  order: rolling
-  serial: 1
-  any_errors_fatal: true
-  tasks:
-    - name: Restart
-      import_tasks: k3s/restart-server.yml
-      when: not (encryption.enable | default(false) and encryption.hashmatch | default(false))
-
-- name: The end
-  hosts: servers
-  any_errors_fatal: true
-  tasks:
-    - name: They agree
-      import_tasks: k3s/secrets-encrypt-agree.yml
+- import_playbook: k3s/secrets-encrypt-restart.yml

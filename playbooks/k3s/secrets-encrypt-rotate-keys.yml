@@ -1,37 +1,32 @@
-# What `k3sup-rs secrets-encrypt rotate-keys` does: a new key for the cluster's Secrets. The other servers read what is written with it only
-# after a restart, so that follows at once, one server at a time.
+# `k3sup-rs secrets-encrypt rotate-keys`: a new key for the cluster's Secrets. The other servers can read what is written with it only
+# after a restart, so that follows at once, one server at a time. If it is interrupted, run it again.
 
-- name: What the cluster says
+# `order: rolling` also checks, before the key changes, that the servers can be restarted one at a time.
+- name: Check the cluster
   hosts: servers
+  order: rolling
   any_errors_fatal: true
   tasks:
-    - name: How Secrets are kept
+    - name: Check the K3s version
+      import_tasks: k3s/bootstrap-source.yml
+    - name: Inspect the encryption
       import_tasks: k3s/secrets-encrypt-status.yml
-    - name: There is no key yet
+      vars:
+        encryption_may_be_pending: true
+    - name: Require encryption
       fail:
         msg: "the cluster's Secrets are not encrypted. Turn that on: k3sup-rs secrets-encrypt enable"
       run_once: true
       when: not encryption.enable | default(false)
 
-- name: A new key
+- name: Rotate the key
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: New key
+    - name: Rotate the key
       import_tasks: k3s/secrets-encrypt-rotate.yml
+    - name: Schedule the restarts
+      set_fact:
+        encryption_restarts: true
 
-- name: Servers, one after another, the leader last
-  hosts: servers
-  order: rolling
-  serial: 1
-  any_errors_fatal: true
-  tasks:
-    - name: Restart
-      import_tasks: k3s/restart-server.yml
-
-- name: The end
-  hosts: servers
-  any_errors_fatal: true
-  tasks:
-    - name: They agree
-      import_tasks: k3s/secrets-encrypt-agree.yml
+- import_playbook: k3s/secrets-encrypt-restart.yml

@@ -1,21 +1,24 @@
-# One server makes a new key and writes every Secret with it. Where servers have different keys an earlier run was cut short: then they are
-# only restarted, which ends it.
-- name: Make a new key, and write all Secrets with it
-  command:
-    argv: ["{{ layout.binary }}", secrets-encrypt, rotate-keys, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
-    timeout: 180
+# One server generates a new key and re-encrypts every Secret. Needs secrets-encrypt-status.yml.
+#
+# If the servers have different keys, an earlier rotation has finished but its restarts have not. Only those remain.
+
+- name: Decide whether a new key is needed
+  set_fact:
+    encryption_rotates: "{{ encryption_in_sync and encryption.hashmatch | default(false) }}"
+    encryption_previous_key: "{{ encryption.activekey | default('') }}"
+- name: Resume the earlier rotation
+  debug:
+    msg: The servers have different keys. Completing the earlier rotation instead of starting a new one.
   run_once: true
-  register: rotated
-  # Many Secrets take longer than the command waits.
-  failed_when: rotated.rc != 0 and rotated.stderr is not search('[Tt]imeout|deadline exceeded')
-  when: encryption.hashmatch | default(false)
-- name: All Secrets are written
-  command:
-    argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
-  changed_when: false
-  run_once: true
-  register: said
-  until: said.rc == 0 and (said.stdout | from_json).stage == 'reencrypt_finished'
-  retries: 720
-  delay: 5
-  when: encryption.hashmatch | default(false)
+  when: not encryption_rotates and encryption.enable | default(false)
+- name: Rotate the key
+  when: encryption_rotates
+  block:
+    - name: Generate a new key and re-encrypt all Secrets
+      command:
+        argv: ["{{ layout.binary }}", secrets-encrypt, rotate-keys, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+        timeout: 180
+      register: rotated
+      # With many Secrets the command times out, and the server carries on.
+      failed_when: rotated.rc != 0 and rotated.stderr is not search('[Tt]imeout|deadline exceeded')
+      when: inventory_hostname == encryption_server

@@ -1,6 +1,11 @@
-# Agents that have a token of their own must never be given the servers'.
-- name: The agents' token is known
+# Agents that have a token of their own must keep it, and must never be given the servers' token.
+- name: Look for the agents' token file
+  stat:
+    path: "{{ layout.config_dir }}/agent-token"
+    get_checksum: false
+  register: agent_token_file
+- name: Require the agents' token
   fail:
     msg: >-
       this server has a token for agents alone, and the inventory has none. Nothing was touched. Pass it as `agent_token` with -e @file
-  when: k3s_has_agent_token | default(false) and agent_token is not defined
+  when: (k3s_has_agent_token | default(false) or agent_token_file.stat.exists) and agent_token is not defined

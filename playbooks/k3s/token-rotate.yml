@@ -27,6 +27,9 @@
           touched. Upgrade first: k3sup-rs upgrade
       when: "'--new-token' not in k3s_help.stdout | default('')"
       tags: [ask]
+    - name: Wait for a running re-encryption
+      import_tasks: k3s/reencryption-wait.yml
+      tags: [ask]
 
 - name: The cluster
   hosts: servers

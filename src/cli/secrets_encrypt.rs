@@ -11,6 +11,9 @@ use crate::cluster::layout::Distribution;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
 use crate::protocol::{CommandSpec, Observed, Read};
+use crate::run::address::duties;
+use crate::run::k3s_supervisor;
+use crate::template::Engine;
 
 /// How long a server may take to say how it keeps Secrets, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;
@@ -78,6 +81,12 @@ impl State {
             );
         }
         let key = format!("Secrets are encrypted: {}, stage {}", self.active_key, self.stage);
+        if self.stage == "reencrypt_active" {
+            return format!(
+                "{key}\nK3s is re-encrypting Secrets: do not restart a server.\nTo wait for it and load the \
+                 new key everywhere: k3sup-rs secrets-encrypt rotate-keys -i {inventory}"
+            );
+        }
         if self.same_keys {
             return format!("{key}\nAll servers have the same keys.");
         }
@@ -130,7 +139,8 @@ fn check_possible(inventory: &Inventory) -> Result<(), Failure> {
 async fn status(args: &Status) -> Result<(), Failure> {
     let (inventory, reach) = preflight::open(&args.target, crate::run::Purpose::Doctor)?;
     check_possible(&inventory)?;
-    let state = state(target::view_of_any(&inventory, &reach).await?).await?;
+    let api_servers = without_etcd_only_servers(&inventory);
+    let state = state(target::view_of_any(&api_servers, &reach).await?).await?;
     match args.output {
         Format::Json => output::json(&state),
         Format::Text => {
@@ -140,14 +150,28 @@ async fn status(args: &Status) -> Result<(), Failure> {
     }
 }
 
+/// Returns the inventory without the servers that run no API server: K3s does not answer on those.
+fn without_etcd_only_servers(inventory: &Inventory) -> Inventory {
+    let engine = Engine::new();
+    let etcd_only = inventory.servers().filter(|server| !duties(&engine, &server.vars).api);
+    etcd_only.fold(inventory.clone(), |rest, server| rest.without(&server.name))
+}
+
 /// How the cluster keeps its Secrets, by a server that answers.
 async fn state(server: Answering<'_>) -> Result<State, Failure> {
     let Answering { host, layout, supervisor, mut session, .. } = server;
     let failed = |why: String| {
         let message = format!("{} does not say how Secrets are kept: {why}", host.name);
-        Failure::new(ExitCode::HostFailed, message)
-            .hint("`k3s secrets-encrypt` is in K3s 1.21.8 and later")
+        // K3s answers with an error ID and logs the cause.
+        let hint = if why.contains("error ID") {
+            "the server's log has the cause; if `k3sup-rs secrets-encrypt enable` was interrupted, run it again"
+        } else {
+            "`k3s secrets-encrypt` is in K3s 1.21.8 and later"
+        };
+        Failure::new(ExitCode::HostFailed, message).hint(hint)
     };
+    let facts = target::facts(session.as_mut()).await.map_err(failed)?;
+    let supervisor = k3s_supervisor(&Engine::new(), &host.vars, &facts).unwrap_or(supervisor);
     let (data_dir, asked) =
         (format!("--data-dir={}", layout.data_dir), format!("--server=https://{supervisor}"));
     let binary = layout.binary.as_str();
@@ -180,6 +204,8 @@ mod tests {
         let on =
             "{\"stage\":\"reencrypt_finished\",\"activekey\":\"AES-CBC aescbckey\",\"enable\":true";
         assert!(told(&format!("{on},\"hashmatch\":true}}")).ends_with("the same keys."));
+        let active = told("{\"stage\":\"reencrypt_active\",\"enable\":true}");
+        assert!(active.contains("do not restart a server"), "{active}");
         let differ = told(&format!("{on},\"hasherror\":\"hash does not match on s2\"}}"));
         assert!(differ.contains("s2") && differ.contains("rotate-keys -i i.yaml"), "{differ}");
     }

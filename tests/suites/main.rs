@@ -31,6 +31,7 @@ mod joining;
 mod jwt;
 mod k3s;
 mod k3s_adopt;
+mod k3s_keys;
 mod k3s_life;
 mod k3s_restore;
 mod k3s_settings;
