@@ -96,22 +96,17 @@
     state: follower
     node: "{{ inventory_hostname }}"
   when: role == 'server' and reboots
-- name: Move its work elsewhere
-  command:
-    argv:
-      - "{{ hostvars[doors | first].layout.binary }}"
-      - kubectl
-      - --cache-dir=/dev/null
-      - --kubeconfig
-      - "{{ hostvars[doors | first].layout.config_dir }}/k3s.yaml"
-      - drain
-      - "{{ node_name }}"
-      - --ignore-daemonsets
-      - --delete-emptydir-data
-      - "--timeout={{ drain_timeout | default('120s') }}"
-    timeout: 600
-  delegate_to: "{{ doors | first }}"
+- name: Drain before the reboot
   when: distribution == 'k3s' and role == 'agent' and reboots and drain | default(true) | bool
+  block:
+    - name: Drain
+      import_tasks: k3s/drain.yml
+  rescue:
+    - name: Undo the cordon
+      import_tasks: k3s/uncordon.yml
+    - name: The drain failed
+      fail:
+        msg: the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; the host was not rebooted
 - name: Reboot
   reboot:
     reboot_timeout: "{{ reboot_timeout | default(900) }}"
@@ -131,18 +126,10 @@
     node: "{{ inventory_hostname }}"
     timeout: 300
   when: role == 'server' and due
-- name: It gets work again
-  command:
-    argv:
-      - "{{ hostvars[doors | first].layout.binary }}"
-      - kubectl
-      - --cache-dir=/dev/null
-      - --kubeconfig
-      - "{{ hostvars[doors | first].layout.config_dir }}/k3s.yaml"
-      - uncordon
-      - "{{ node_name }}"
-  delegate_to: "{{ doors | first }}"
-  when: distribution == 'k3s' and role == 'agent' and reboots and drain | default(true) | bool
+# Also when no reboot is due: a killed run may have rebooted the host already.
+- name: Uncordon
+  import_tasks: k3s/uncordon.yml
+  when: distribution == 'k3s' and role == 'agent'
 - name: Forget that it was needed
   file:
     path: "{{ ansible_facts.lab_root }}/run/reboot-required"

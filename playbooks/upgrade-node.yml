@@ -31,34 +31,52 @@
     state: follower
     node: "{{ inventory_hostname }}"
   when: role == 'server' and (own.changed or given.changed or under_way.stat.exists)
-- name: Upgrade
+- name: Install the new binary
   when: own.changed or given.changed or under_way.stat.exists
   block:
+    # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was abandoned.
     - name: Keep the previous binary
       copy:
         remote_src: true
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: not under_way.stat.exists
-    - name: An upgrade is under way
+      when: not under_way.stat.exists or (node.ready and (own.changed or given.changed))
+    - name: Mark the upgrade as in progress
       file:
         path: "{{ layout.binary }}.upgrading"
         state: touch
         access_time: preserve
         modification_time: preserve
         mode: "0600"
-    - name: This program
+    - name: Copy this program
       binary:
         path: "{{ layout.binary }}"
       when: upgrade_to is not defined
-    - name: The given binary
+    - name: Copy the given binary
       copy:
         src: "{{ upgrade_to }}"
         dest: "{{ layout.binary }}"
         mode: "0755"
         validate: "%s version"
       when: upgrade_to is defined
+    - name: Record that the binary is installed
+      set_fact:
+        binary_installed: true
+  # A copy replaces the binary atomically, so there is nothing to roll back.
+  rescue:
+    - name: Record the failed step
+      set_fact:
+        upgrade_failure: >-
+          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; its binary was neither replaced nor restarted
+    - name: Remove this run's upgrade marker
+      file:
+        path: "{{ layout.binary }}.upgrading"
+        state: absent
+      when: not under_way.stat.exists
+- name: Start the new binary
+  when: binary_installed is defined
+  block:
     - name: Restart
       service:
         name: "{{ layout.service }}"
@@ -73,37 +91,46 @@
         node: "{{ inventory_hostname }}"
         timeout: 300
       when: role == 'server'
-    - name: The upgrade is over
-      file:
-        path: "{{ layout.binary }}.upgrading"
-        state: absent
   rescue:
-    - name: Is there a previous binary
-      stat:
-        path: "{{ layout.binary }}.previous"
-        get_checksum: false
-      register: previous
-    - name: Put the previous binary back
-      copy:
-        remote_src: true
-        src: "{{ layout.binary }}.previous"
-        dest: "{{ layout.binary }}"
-        mode: "0755"
-      register: back
-      when: previous.stat.exists
-    - name: Restart with the previous binary
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-      when: back.changed
-    - name: Ready with the previous binary
-      ready:
-        timeout: 120
-      when: back.changed
-    - name: No upgrade is under way
-      file:
-        path: "{{ layout.binary }}.upgrading"
-        state: absent
-    - name: The upgrade failed
-      fail:
-        msg: "{{ inventory_hostname }} does not come up with the new binary; it runs the previous one again, and no other node was touched after it"
+    - name: Record the failed step
+      set_fact:
+        upgrade_failure: '{{ inventory_hostname }} does not come up with the new binary (the step "{{ ansible_failed_task.name }}" failed)'
+    - name: Roll back
+      block:
+        - name: Put the previous binary back
+          copy:
+            remote_src: true
+            src: "{{ layout.binary }}.previous"
+            dest: "{{ layout.binary }}"
+            mode: "0755"
+        - name: Restart with the previous binary
+          service:
+            name: "{{ layout.service }}"
+            state: restarted
+            timeout: "{{ [upgrade_timeout | default(120) | int, 120] | max }}"
+        - name: Ready with the previous binary
+          ready:
+            timeout: "{{ [upgrade_timeout | default(120) | int, 120] | max }}"
+        - name: Remove the upgrade marker
+          file:
+            path: "{{ layout.binary }}.upgrading"
+            state: absent
+        - name: Record the rollback
+          set_fact:
+            upgrade_failure: "{{ upgrade_failure }}; it runs the previous one again"
+      rescue:
+        - name: Record the failed rollback
+          set_fact:
+            upgrade_failure: >-
+              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause and run the same
+              command again
+- name: Mark the upgrade as finished
+  file:
+    path: "{{ layout.binary }}.upgrading"
+    state: absent
+  when: binary_installed is defined and upgrade_failure is not defined
+# This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
+- name: The upgrade failed
+  fail:
+    msg: "{{ upgrade_failure }}. No further node was upgraded"
+  when: upgrade_failure is defined

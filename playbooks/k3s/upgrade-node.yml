@@ -1,4 +1,4 @@
-# Another K3s for a host's node; see upgrade-node.yml. An agent's work is moved elsewhere first.
+# Another K3s for a host's node; see upgrade-node.yml. An agent is drained first.
 
 - name: Is an upgrade under way
   stat:
@@ -39,47 +39,35 @@
     state: follower
     node: "{{ inventory_hostname }}"
   when: role == 'server' and k3s_upgrades
-- name: Upgrade
+- name: Install the new binary
   when: k3s_upgrades
   block:
-    - name: Move its work elsewhere
-      command:
-        argv:
-          - "{{ hostvars[doors | first].layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ hostvars[doors | first].layout.config_dir }}/k3s.yaml"
-          - drain
-          - "{{ node_name }}"
-          - --ignore-daemonsets
-          - --delete-emptydir-data
-          - "--timeout={{ drain_timeout | default('120s') }}"
-        timeout: 600
-      delegate_to: "{{ doors | first }}"
+    - name: Drain
+      import_tasks: k3s/drain.yml
       when: role == 'agent' and drain | default(true) | bool
+    # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was abandoned.
     - name: Keep the previous binary
       copy:
         remote_src: true
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: not under_way.stat.exists
-    - name: An upgrade is under way
+      when: not under_way.stat.exists or (node.ready and (own.changed or given.changed))
+    - name: Mark the upgrade as in progress
       file:
         path: "{{ layout.binary }}.upgrading"
         state: touch
         access_time: preserve
         modification_time: preserve
         mode: "0600"
-    - name: K3s
+    - name: Copy the new K3s
       copy:
         src: "{{ k3s_source.binary }}"
         dest: "{{ layout.binary }}"
         mode: "0755"
         validate: "%s --version"
       when: k3s_source.binary | length > 0
-    - name: The downloaded K3s
+    - name: Copy the downloaded K3s
       copy:
         remote_src: true
         src: "{{ layout.binary }}-{{ k3s_source.version }}"
@@ -87,6 +75,23 @@
         mode: "0755"
         validate: "%s --version"
       when: given is not skipped
+    - name: Record that the binary is installed
+      set_fact:
+        binary_installed: true
+  # A copy replaces the binary atomically, so there is nothing to roll back.
+  rescue:
+    - name: Record the failed step
+      set_fact:
+        upgrade_failure: >-
+          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; its K3s was neither replaced nor restarted
+    - name: Remove this run's upgrade marker
+      file:
+        path: "{{ layout.binary }}.upgrading"
+        state: absent
+      when: not under_way.stat.exists
+- name: Start the new binary
+  when: binary_installed is defined
+  block:
     - name: Restart
       service:
         name: "{{ layout.service }}"
@@ -101,79 +106,69 @@
         node: "{{ inventory_hostname }}"
         timeout: 300
       when: role == 'server'
-    - name: It gets work again
-      command:
-        argv:
-          - "{{ hostvars[doors | first].layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ hostvars[doors | first].layout.config_dir }}/k3s.yaml"
-          - uncordon
-          - "{{ node_name }}"
-      delegate_to: "{{ doors | first }}"
-      when: role == 'agent' and drain | default(true) | bool
-    - name: The upgrade is over
-      file:
-        path: "{{ layout.binary }}.upgrading"
-        state: absent
   rescue:
-    - name: Is there a previous binary
-      stat:
-        path: "{{ layout.binary }}.previous"
-        get_checksum: false
-      register: previous
-    - name: Which K3s is there, and which one was
+    - name: Record the failed step
+      set_fact:
+        upgrade_failure: '{{ inventory_hostname }} does not come up with the new K3s (the step "{{ ansible_failed_task.name }}" failed)'
+    - name: Read the new and the previous version
       command:
         argv: ["{{ item }}", --version]
       loop: ["{{ layout.binary }}", "{{ layout.binary }}.previous"]
       register: said
       changed_when: false
       failed_when: false
-      when: previous.stat.exists and role == 'server' and datastore_endpoint is not defined
-    # etcd does not start on what a newer minor of it has written. The mark stays: when this is run again, it is tried again.
-    - name: There is a way back
-      fail:
-        msg: >-
-          {{ inventory_hostname }} does not come up with the new K3s and cannot go back: {{ refusal }}. No other node was touched after it. Mend what
-          its log says, or name a newer release of the same minor, and run `k3sup-rs up`; `k3sup-rs replace {{ inventory_hostname }}` gives it fresh data
-      vars:
-        refusal: >-
-          {{ said.results[0].stdout | default('') | k3s_data_refusal(said.results[1].stdout | default('')) }}
-      when: said is not skipped and refusal | length > 0
-    - name: Put the previous binary back
-      copy:
-        remote_src: true
-        src: "{{ layout.binary }}.previous"
-        dest: "{{ layout.binary }}"
-        mode: "0755"
-      register: back
-      when: previous.stat.exists
-    - name: Restart with the previous binary
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-      when: back.changed
-    - name: Ready with the previous binary
-      ready:
-        timeout: 120
-      when: back.changed
-    - name: It gets work again after all
-      command:
-        argv:
-          - "{{ hostvars[doors | first].layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ hostvars[doors | first].layout.config_dir }}/k3s.yaml"
-          - uncordon
-          - "{{ node_name }}"
-      delegate_to: "{{ doors | first }}"
-      when: role == 'agent' and drain | default(true) | bool
-    - name: No upgrade is under way
-      file:
-        path: "{{ layout.binary }}.upgrading"
-        state: absent
-    - name: The upgrade failed
-      fail:
-        msg: "{{ inventory_hostname }} does not come up with the new K3s; it runs the previous one again, and no other node was touched after it"
+      when: role == 'server' and datastore_endpoint is not defined
+    - name: Check that etcd can be downgraded
+      set_fact:
+        rollback_refusal: >-
+          {{ '' if said is skipped else said.results[0].stdout | default('') | k3s_data_refusal(said.results[1].stdout | default('')) }}
+    # etcd does not start on what a newer minor of it has written. The marker stays, so that another run tries again.
+    - name: Record that there is no rollback
+      set_fact:
+        upgrade_failure: >-
+          {{ upgrade_failure }} and cannot go back: {{ rollback_refusal }}. Fix what its log says, or name a newer release of the same minor, and
+          run `k3sup-rs up`; `k3sup-rs replace {{ inventory_hostname }}` gives it fresh data
+      when: rollback_refusal | length > 0
+    - name: Roll back
+      when: rollback_refusal | length == 0
+      block:
+        - name: Put the previous binary back
+          copy:
+            remote_src: true
+            src: "{{ layout.binary }}.previous"
+            dest: "{{ layout.binary }}"
+            mode: "0755"
+        - name: Restart with the previous binary
+          service:
+            name: "{{ layout.service }}"
+            state: restarted
+            timeout: "{{ [k3s_start_timeout | default(300) | int, 300] | max }}"
+        - name: Ready with the previous binary
+          ready:
+            timeout: "{{ [k3s_start_timeout | default(300) | int, 300] | max }}"
+        - name: Remove the upgrade marker
+          file:
+            path: "{{ layout.binary }}.upgrading"
+            state: absent
+        - name: Record the rollback
+          set_fact:
+            upgrade_failure: "{{ upgrade_failure }}; it runs the previous one again"
+      rescue:
+        - name: Record the failed rollback
+          set_fact:
+            upgrade_failure: >-
+              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause and run the same
+              command again
+- name: Mark the upgrade as finished
+  file:
+    path: "{{ layout.binary }}.upgrading"
+    state: absent
+  when: binary_installed is defined and upgrade_failure is not defined
+- name: Uncordon
+  import_tasks: k3s/uncordon.yml
+  when: role == 'agent'
+# This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
+- name: The upgrade failed
+  fail:
+    msg: "{{ upgrade_failure }}. No further node was upgraded"
+  when: upgrade_failure is defined

@@ -146,6 +146,22 @@ fn a_binary_that_does_not_come_up_is_taken_back() {
 }
 
 #[test]
+fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
+    let lab = Lab::new("224.1", 1, 0);
+    lab.up(&[]);
+    // A killed upgrade left these, and `up` has brought the node back since.
+    write(&binary(&lab, "server1", ".previous"), b"#!/bin/sh\nexit 1\n");
+    std::fs::write(binary(&lab, "server1", ".upgrading"), "").unwrap();
+    let invalid = b"#!/bin/sh\n# k3sup-rs build 0.2.0;\nexit 1\n";
+    let output = upgrade(&lab, &write(&lab.dir.path().join("invalid"), invalid), &[]);
+    let said = shown(&output);
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(said.contains("the step \"Copy the given binary\" failed on server1"), "{said}");
+    assert!(!said.contains("Restart"), "{said}");
+    assert!(std::fs::read(binary(&lab, "server1", "")).unwrap() == std::fs::read(BINARY).unwrap());
+}
+
+#[test]
 fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let mut random = Random::new();
     let lab = Lab::new("92.3", 3, 0);

@@ -1,14 +1,36 @@
 """`k3s kubectl`."""
 
 import json
+import os
 import sys
 
 from .arguments import option
 from .bootstrap import own_cluster
 from .etcd import grow_logs
-from .files import DEFAULT_DATA_DIR, ROOT, read, write
+from .files import DEFAULT_DATA_DIR, LAB, ROOT, read, write
 from .nodes import readiness
-from .state import State, alive, local_data_dir, local_nodes, quorum
+from .state import Json, State, alive, local_data_dir, local_nodes, quorum
+
+
+def set_cordon(cluster: Json, name: str, cordoned: bool) -> None:
+    """Cordon or uncordon a node. The cordon is in the Node object, so it outlives a restart of the kubelet."""
+    cluster["cordoned"] = [one for one in cluster.get("cordoned", []) if one != name] + [name] * cordoned
+    cluster["nodes"][name]["spec"]["unschedulable"] = cordoned
+
+
+def drain(cluster: Json, name: str, force: bool) -> None:
+    """Drain a node, unless a test has put `fake-k3s-disruption-budget` or `fake-k3s-bare-pod` on its host.
+
+    kubectl cordons first and never undoes that (k8s.io/kubectl pkg/cmd/drain/drain.go, `RunDrain`, v1.21). `--force`
+    overrides the filter for bare pods (pkg/drain/filters.go), but not a refused eviction (pkg/drain/drain.go).
+    """
+    set_cordon(cluster, name, True)
+    if os.path.exists(f"{LAB}/{name}/fake-k3s-bare-pod") and not force:
+        sys.exit("error: cannot delete Pods not managed by ReplicationController, ReplicaSet, Job, DaemonSet or StatefulSet (use --force to override): default/bare")
+    if os.path.exists(f"{LAB}/{name}/fake-k3s-disruption-budget"):
+        sys.exit('error when evicting pods/"web" -n "default" (will retry after 5s): Cannot evict pod as it would violate the pod\'s disruption budget.')
+    cluster["drained"] = cluster.get("drained", []) + [name]
+    print(f"node/{name} drained")
 
 
 def kubectl(args: list[str]) -> None:
@@ -40,6 +62,7 @@ def kubectl(args: list[str]) -> None:
             if node["metadata"]["annotations"]:
                 conditions.append({"type": "EtcdIsVoter", "status": "True", "message": "Node is a voting member of the etcd cluster"})
             node["status"]["conditions"] = conditions
+            node["spec"]["unschedulable"] = name in cluster.get("cordoned", [])
         if "--raw" in args:
             raw = [arg for arg in rest if arg.startswith("/")][0]
             if raw == "/db/info":
@@ -68,6 +91,7 @@ def kubectl(args: list[str]) -> None:
         elif rest[:2] == ["delete", "node"]:
             name = rest[2]
             if cluster["nodes"].pop(name, None):
+                cluster["cordoned"] = [one for one in cluster.get("cordoned", []) if one != name]
                 # Its unit would start it again, to join anew or to found a cluster.
                 if any(one["node"] == name for one in cluster["members"]) and alive(state, name):
                     state["removed_running"] = name
@@ -90,11 +114,13 @@ def kubectl(args: list[str]) -> None:
             print(f"configmap/{rest[2]} created")
         elif rest[:2] == ["get", "configmaps"]:
             print("\n".join(cluster.get("configmaps", [])))
-        elif rest[0] in ("drain", "cordon", "uncordon"):
-            spec = cluster["nodes"][rest[1]].setdefault("spec", {})
-            spec["unschedulable"] = rest[0] != "uncordon"
-            cluster["drained"] = cluster.get("drained", []) + [rest[1]] * (rest[0] == "drain")
+        elif rest[:2] == ["get", "node"] and "--output=jsonpath={.spec.unschedulable}" in args:
+            print("true" if cluster["nodes"][rest[2]]["spec"]["unschedulable"] else "", end="")
+        elif rest[0] in ("cordon", "uncordon"):
+            set_cordon(cluster, rest[1], rest[0] == "cordon")
             print(f"node/{rest[1]} {rest[0]}ed")
+        elif rest[0] == "drain":
+            drain(cluster, rest[1], "--force" in args)
         else:
             print(f"the fake has no {rest}", file=sys.stderr)
             sys.exit(1)

@@ -1,0 +1,121 @@
+//! What a failed `upgrade` or `reboot` of K3s leaves behind, and what `upgrade` does before it
+//! replaces a binary. On lab hosts, with the fake K3s.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value as Json, json};
+
+use crate::support::Lab;
+use crate::support::k3s::{Release, VERSION, fake, lab, state};
+
+const NEXT: &str = "v1.36.4+k3s1";
+
+fn release(lab: &Lab, version: &str, broken: bool) -> String {
+    let path = lab.dir.path().join(format!("k3s-{version}-{broken}"));
+    Release { broken, ..Release::of(version) }.write(&path)
+}
+
+fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
+    lab.host_dir(host).join(format!("usr/local/bin/k3s{suffix}"))
+}
+
+fn cluster(lab: &Lab) -> Json {
+    state(lab)["clusters"].as_object().unwrap().values().next().unwrap().clone()
+}
+
+#[track_caller]
+fn assert_runs(lab: &Lab, host: &str, file: &str, version: &str) {
+    let text = |path: &Path| std::fs::read_to_string(path).unwrap();
+    assert_eq!(text(&binary(lab, host, "")), text(Path::new(file)), "{host}");
+    assert_eq!(cluster(lab)["nodes"][host]["status"]["nodeInfo"]["kubeletVersion"], version);
+    assert!(!binary(lab, host, ".upgrading").exists(), "{host}");
+}
+
+/// Cordons a node as an operator would.
+fn cordon(lab: &Lab, node: &str) {
+    let root = lab.host_dir("server1");
+    let status = std::process::Command::new(binary(lab, "server1", ""))
+        .args(["kubectl", "--cache-dir=/dev/null", "--kubeconfig"])
+        .arg(root.join("etc/rancher/k3s/k3s.yaml"))
+        .args(["cordon", node])
+        .env("K3SUP_LAB_ROOT", root)
+        .output()
+        .unwrap()
+        .status;
+    assert!(status.success());
+}
+
+#[test]
+fn a_refused_drain_leaves_the_agent_as_it_was() {
+    let Some(lab) = lab("224.2", 1, 1, "") else { return };
+    lab.up(&[]);
+    // An earlier upgrade left this binary.
+    Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
+    let next = release(&lab, NEXT, false);
+    let process = state(&lab)["alive"]["agent1"].clone();
+    let refused = |verb: &str, more: &[&str], reason: &str, cordoned: Json| {
+        let said = lab.refused(verb, more, 2);
+        assert!(said.contains("the step \"Drain the node\" failed on agent1"), "{said}");
+        assert!(said.contains(reason) && !said.contains("does not come up"), "{said}");
+        assert_runs(&lab, "agent1", fake(), VERSION);
+        assert_eq!(state(&lab)["alive"]["agent1"], process, "it was restarted");
+        assert_eq!(cluster(&lab)["cordoned"], cordoned);
+    };
+    let budget = lab.host_dir("agent1").join("fake-k3s-disruption-budget");
+    std::fs::write(&budget, "").unwrap();
+    refused("upgrade", &["--to", &next], "disruption budget", json!([]));
+    refused("reboot", &["--all", "--limit", "agent1"], "disruption budget", json!([]));
+
+    let bare_pod = lab.host_dir("agent1").join("fake-k3s-bare-pod");
+    std::fs::rename(budget, &bare_pod).unwrap();
+    cordon(&lab, "agent1");
+    refused("upgrade", &["--to", &next], "cannot delete Pods", json!(["agent1"]));
+
+    std::fs::remove_file(bare_pod).unwrap();
+    lab.verb_ok(&["upgrade", "--to", &next]);
+    lab.verb_ok(&["reboot", "--all", "--limit", "agent1"]);
+    assert_runs(&lab, "agent1", &next, NEXT);
+    assert_eq!(cluster(&lab)["cordoned"], json!(["agent1"]), "the operator's cordon stays");
+}
+
+#[test]
+fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
+    let Some(lab) = lab("224.3", 1, 1, "") else { return };
+    lab.up(&[]);
+    let upgrade_agent = |to: &str| {
+        lab.refused("upgrade", &["--limit", "agent1", "--to", to, "-e", "k3s_start_timeout=3"], 2)
+    };
+    Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
+    let invalid = lab.dir.path().join("invalid");
+    std::fs::write(&invalid, format!("#!/bin/sh\n# {VERSION}\nexit 1\n")).unwrap();
+    let said = upgrade_agent(invalid.to_str().unwrap());
+    assert!(said.contains("the step \"Copy the new K3s\" failed on agent1"), "{said}");
+    assert_runs(&lab, "agent1", fake(), VERSION);
+    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+
+    // A killed upgrade left these and its cordon, and `up` has brought the node back since.
+    Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
+    std::fs::write(binary(&lab, "agent1", ".upgrading"), "").unwrap();
+    let record = lab.host_dir("agent1").join("var/lib/rancher/k3s/agent/k3sup-cordoned");
+    std::fs::write(&record, "").unwrap();
+    cordon(&lab, "agent1");
+    let said = upgrade_agent(&release(&lab, VERSION, true));
+    assert!(said.contains("(the step \"Restart\" failed); it runs the previous one"), "{said}");
+    assert_runs(&lab, "agent1", fake(), VERSION);
+    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+    assert!(!record.exists());
+}
+
+#[test]
+fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
+    // A quarter of eight agents is a batch of two.
+    let Some(lab) = lab("224.4", 1, 8, "") else { return };
+    lab.up(&[]);
+    std::fs::write(lab.host_dir("agent1").join("fake-k3s-bare-pod"), "").unwrap();
+    let next = release(&lab, NEXT, false);
+    lab.refused("upgrade", &["--to", &next], 2);
+    assert_runs(&lab, "agent1", fake(), VERSION);
+    assert_runs(&lab, "agent2", &next, NEXT);
+    assert_runs(&lab, "agent3", fake(), VERSION);
+    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+}
