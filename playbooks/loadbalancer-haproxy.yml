@@ -1,14 +1,4 @@
 # HAProxy in front of the servers. What was there before is remembered for reset, and for a change to nginx.
-- name: nginx was the load balancer before
-  stat:
-    path: "{{ marks }}/loadbalancer-nginx"
-  register: other_mark
-- name: nginx leaves the ports
-  service:
-    name: nginx
-    state: stopped
-    enabled: false
-  when: other_mark.stat.exists
 - name: What HAProxy did before
   import_tasks: loadbalancer-remember.yml
   vars: {program: haproxy}
@@ -59,6 +49,9 @@
   import_tasks: loadbalancer-selinux.yml
   vars: {program: haproxy, switches: [haproxy_connect_any], ports: []}
   when: ansible_selinux.status == 'enabled'
+- name: Take over from nginx
+  import_tasks: loadbalancer-switch.yml
+  vars: {program: haproxy, other: nginx}
 - name: HAProxy runs now and after a boot
   service:
     name: haproxy

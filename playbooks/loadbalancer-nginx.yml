@@ -1,14 +1,4 @@
 # nginx with its stream module in front of the servers. What was there before is remembered for reset, and for a change to HAProxy.
-- name: HAProxy was the load balancer before
-  stat:
-    path: "{{ marks }}/loadbalancer-haproxy"
-  register: other_mark
-- name: HAProxy leaves the ports
-  service:
-    name: haproxy
-    state: stopped
-    enabled: false
-  when: other_mark.stat.exists
 - name: What nginx did before
   import_tasks: loadbalancer-remember.yml
   vars: {program: nginx}
@@ -60,6 +50,9 @@
     switches: [httpd_can_network_connect]
     ports: "{{ loadbalancer_ports | default([6443] if distribution == 'k3s' else [6443, 2379]) }}"
   when: ansible_selinux.status == 'enabled'
+- name: Take over from HAProxy
+  import_tasks: loadbalancer-switch.yml
+  vars: {program: nginx, other: haproxy}
 - name: nginx runs now and after a boot
   service:
     name: nginx

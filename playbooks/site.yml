@@ -221,16 +221,19 @@
       loop: "{{ loadbalancer_ports | default([6443, 2379]) }}"
       when: loadbalancer_bind is not defined
   handlers:
+    # A failed switch may leave a reload pending for the program that is not in use.
     - name: Reload HAProxy
       listen: reload HAProxy
       service:
         name: haproxy
         state: reloaded
+      when: loadbalancer | default('haproxy') == 'haproxy'
     - name: Reload nginx
       listen: reload nginx
       service:
         name: nginx
         state: reloaded
+      when: loadbalancer | default('haproxy') == 'nginx'
     - name: Reload keepalived
       listen: reload keepalived
       service:

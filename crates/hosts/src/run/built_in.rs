@@ -68,6 +68,7 @@ built_in![
     "playbooks/loadbalancer-nginx.yml",
     "playbooks/loadbalancer-remember.yml",
     "playbooks/loadbalancer-selinux.yml",
+    "playbooks/loadbalancer-switch.yml",
     "playbooks/machine.yml",
     "playbooks/os-upgrade.yml",
     "playbooks/reboot.yml",

@@ -87,6 +87,8 @@ pub(super) struct Other {
     pub(super) running: bool,
     pub(super) enabled: bool,
     pub(super) reloads: u32,
+    /// Every start of the service fails.
+    pub(super) is_broken: bool,
 }
 
 impl Other {
@@ -246,7 +248,12 @@ impl World {
                 if *unit == self.layout(name).service {
                     self.act(name, *action)?;
                 } else {
-                    self.host(name).services.entry(unit.clone()).or_default().act(*action);
+                    let service = self.host(name).services.entry(unit.clone()).or_default();
+                    let starts = matches!(action, ServiceAction::Start | ServiceAction::Restart);
+                    if starts && service.is_broken {
+                        return Err(HostError::other(format!("{unit} does not start")));
+                    }
+                    service.act(*action);
                 }
             }
             Change::RemoveMember { member_id, .. } => {

@@ -113,6 +113,25 @@ async fn with_nginx_on(os: &str, selinux: &str) -> Stage {
 }
 
 #[test]
+fn a_failed_switch_leaves_the_previous_balancer_running() {
+    block_on(async {
+        let mut stage = with_nginx_on("debian", "").await;
+        for host in &mut stage.fleet.hosts {
+            host.vars.set("loadbalancer", Var::Plain("haproxy".into()));
+        }
+        for is_broken in [true, false] {
+            let haproxy = crate::run::fake::Other { is_broken, ..Default::default() };
+            stage.world.lock().host("lb1").services.insert("haproxy".into(), haproxy);
+            assert_eq!(stage.up().await.unwrap().failed.len(), usize::from(is_broken));
+            let services = stage.world.lock().hosts["lb1"].services.clone();
+            let state = |name: &str| (services[name].running, services[name].enabled);
+            assert_eq!(state("nginx"), (is_broken, is_broken));
+            assert_eq!(state("haproxy"), (!is_broken, !is_broken));
+        }
+    });
+}
+
+#[test]
 fn selinux_lets_nginx_and_keepalived_through_and_curl_minimal_stays() {
     let stage = block_on(with_nginx_on("rocky", "enforcing"));
     let world = stage.world.lock();
