@@ -79,26 +79,41 @@
           service:
             name: "{{ layout.service }}"
             state: stopped
-        - name: Save the file
-          command:
-            argv:
-              - cp
-              - -a
-              - "{{ layout.data_dir }}/server/db"
-              - "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
-            creates: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
-        - name: Directory of settings
-          file:
-            path: "{{ layout.config_dir }}/config.yaml.d"
-            state: directory
-            mode: "0755"
-        - name: Found the store
-          template:
-            src: k3s/bootstrap.yaml.j2
-            dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
-            mode: "0600"
-          vars:
-            enter: true
+        - name: Prepare the migration
+          block:
+            - name: Back up the SQLite database
+              command:
+                argv:
+                  - cp
+                  - -a
+                  - "{{ layout.data_dir }}/server/db"
+                  - "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
+                creates: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
+            - name: Directory of settings
+              file:
+                path: "{{ layout.config_dir }}/config.yaml.d"
+                state: directory
+                mode: "0755"
+            - name: Found the store
+              template:
+                src: k3s/bootstrap.yaml.j2
+                dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+                mode: "0600"
+              vars:
+                enter: true
+          rescue:
+            - name: Remove this run's backup
+              file:
+                path: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
+                state: absent
+            - name: Start it on SQLite again
+              service:
+                name: "{{ layout.service }}"
+                state: started
+                timeout: "{{ k3s_start_timeout | default(900) }}"
+            - name: The migration failed
+              fail:
+                msg: the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; it runs on SQLite as before
         - name: Start it
           service:
             name: "{{ layout.service }}"

@@ -231,6 +231,14 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     assert!(db.join("state.db").exists() && !db.join("etcd").exists(), "nothing was touched");
     std::fs::remove_file(&age).unwrap();
 
+    // A step that fails while the only server is stopped must not leave it stopped.
+    let broken = lab.dir.path().join("broken/templates/k3s");
+    std::fs::create_dir_all(&broken).unwrap();
+    std::fs::write(broken.join("bootstrap.yaml.j2"), "{{ no_such_variable }}").unwrap();
+    let said = lab.refused("up", &["--playbook-dir", "broken"], 2);
+    assert!(said.contains("the step \"Found the store\" failed on server1"), "{said}");
+    assert!(lab.status().is_some() && !db.join("etcd").exists(), "{said}");
+
     lab.up(&[]);
     assert_eq!(members(&lab).len(), 3);
     assert_eq!(state(&lab)["founded"], 1, "it is the cluster that it was");
