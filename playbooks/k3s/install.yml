@@ -46,18 +46,8 @@
       notify: restart the node
       when: ansible_check_mode and not release.stat.exists
 
-- name: Directory of images
-  file:
-    path: "{{ layout.data_dir }}/agent/images"
-    state: directory
-    mode: "0755"
-  when: k3s_source.images | length > 0
-- name: Images for hosts without a registry
-  copy:
-    src: "{{ item }}"
-    dest: "{{ layout.data_dir }}/agent/images/{{ item | basename }}"
-    mode: "{{ omit if k3s_kept else '0644' }}"
-  loop: "{{ k3s_source.images }}"
+- name: Images
+  import_tasks: k3s/images.yml
 - name: Private registries
   copy:
     content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_nice_yaml }}"

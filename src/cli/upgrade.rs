@@ -51,6 +51,12 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let mut inventory = run.cluster()?;
     let names = ["k3s_version", "k3s_binary", "k3s_bin_dir"];
     let names = names.iter().any(|name| said(&inventory, name) != Ok(Json::Null));
+    if args.to.is_some() && names_old_images(&inventory) {
+        output::error(
+            "warning: --to names only the binary, and the inventory's air-gap images may be those \
+             of the old K3s; give the new ones with `-e k3s_airgap_images=FILE`",
+        );
+    }
     let target = match inventory.distribution {
         Distribution::Embedded => own_build(&mut inventory, args.to.as_deref())?,
         Distribution::K3s => k3s(&mut inventory, args.to.as_deref()).await?,
@@ -91,6 +97,22 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         )),
         _ => Ok(()),
     }
+}
+
+/// Returns whether the inventory has air-gap images that the command line does not replace.
+fn names_old_images(inventory: &Inventory) -> bool {
+    let is_given = |name: &&str| inventory.extra.contains_key(*name);
+    if inventory.distribution != Distribution::K3s
+        || ["k3s_airgap_images", "k3s_bin_dir"].iter().any(is_given)
+    {
+        return false;
+    }
+    let has_archive = |directory: &str| {
+        let mut files = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        files.any(|file| file.file_name().to_string_lossy().starts_with("k3s-airgap-images"))
+    };
+    let value = |name| said(inventory, name).unwrap_or_default();
+    !value("k3s_airgap_images").is_null() || value("k3s_bin_dir").as_str().is_some_and(has_archive)
 }
 
 /// The nodes that are there: those inside `--limit` go to `target`.

@@ -119,3 +119,21 @@ fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
     assert_runs(&lab, "agent3", fake(), VERSION);
     assert_eq!(cluster(&lab)["cordoned"], json!([]));
 }
+
+#[test]
+fn air_gap_images_reach_all_nodes_before_the_first_restart() {
+    let Some(lab) = lab("224.5", 1, 1, "") else { return };
+    let archive = lab.dir.path().join("images.tar");
+    std::fs::write(&archive, "old images").unwrap();
+    lab.say(&format!("    k3s_airgap_images: {}\n", archive.display()));
+    lab.up(&[]);
+    std::fs::write(&archive, "new images").unwrap();
+    // The run ends at the first server.
+    let broken = release(&lab, NEXT, true);
+    let said = lab.refused("upgrade", &["--to", &broken, "-e", "k3s_start_timeout=3"], 2);
+    assert!(said.contains("-e k3s_airgap_images=FILE"), "{said}");
+    for host in ["server1", "agent1"] {
+        let copy = lab.host_dir(host).join("var/lib/rancher/k3s/agent/images/images.tar");
+        assert_eq!(std::fs::read_to_string(copy).unwrap(), "new images", "{host}");
+    }
+}

@@ -27,6 +27,7 @@ built_in![
     "playbooks/k3s/encryption.yml",
     "playbooks/k3s/certificate-rotate-node.yml",
     "playbooks/k3s/forget-password.yml",
+    "playbooks/k3s/images.yml",
     "playbooks/k3s/install.yml",
     "playbooks/k3s/kept.yml",
     "playbooks/k3s/kubelet.yml",
