@@ -137,3 +137,31 @@ fn air_gap_images_reach_all_nodes_before_the_first_restart() {
         assert_eq!(std::fs::read_to_string(copy).unwrap(), "new images", "{host}");
     }
 }
+
+#[test]
+fn a_cgroup_v1_host_gets_1_35_only_if_its_kubelet_accepts_that() {
+    let Some(lab) = lab("224.6", 1, 1, "") else { return };
+    let old = release(&lab, "v1.34.9+k3s1", false);
+    lab.replace_in_inventory(fake(), &old);
+    lab.up(&[]);
+    let proc = lab.host_dir("agent1").join("proc");
+    std::fs::create_dir_all(&proc).unwrap();
+    std::fs::write(proc.join("cgroups"), "memory\t4\t95\t1\n").unwrap();
+    let new = release(&lab, "v1.35.6+k3s1", false);
+    let named = format!("k3s_binary={new}");
+    let refused = |verb: &str| {
+        let said = lab.refused(verb, &["-e", &named], 6);
+        assert!(said.contains("error: agent1: the kubelet of K3s 1.35"), "{said}");
+        assert_runs(&lab, "server1", &old, "v1.34.9+k3s1");
+    };
+    refused("upgrade");
+    refused("up");
+
+    // `up` applies the inventory's settings, and `upgrade` does not.
+    lab.say("    config: {kubelet-arg: [fail-cgroupv1=false]}\n");
+    lab.refused("up", &["--check", "-e", &named], 7);
+    refused("upgrade");
+    lab.up(&[]);
+    lab.verb_ok(&["upgrade", "--to", &new]);
+    assert_runs(&lab, "agent1", &new, "v1.35.6+k3s1");
+}

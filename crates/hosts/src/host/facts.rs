@@ -40,6 +40,8 @@ fn gather(
         Some(lab) => lab.name.clone(),
         None => kernel.nodename().to_string_lossy().into_owned(),
     };
+    // A lab host runs no containers, so the machine's cgroups say nothing about it.
+    let under_root = |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
     Ok(Facts {
         k3s: super::k3s::installed(lab_root, &hostname),
         hostname,
@@ -59,8 +61,8 @@ fn gather(
         selinux: selinux(fs::read_to_string("/sys/fs/selinux/enforce").ok().as_deref()).to_owned(),
         model: text("/proc/device-tree/model").trim_end_matches('\0').to_owned(),
         cgroups: cgroups(
-            fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").ok().as_deref(),
-            fs::read_to_string("/proc/cgroups").ok().as_deref(),
+            under_root("sys/fs/cgroup/cgroup.controllers").as_deref(),
+            under_root("proc/cgroups").as_deref(),
         ),
         lab_root: lab_root.map(|root| root.to_string_lossy().into_owned()),
         addresses,

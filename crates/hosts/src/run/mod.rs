@@ -328,6 +328,9 @@ impl<'a> Run<'a> {
         if !self.context.options.past_fence {
             gather::check_fences(self)?;
         }
+        if self.installs && !self.context.options.past_fence {
+            self.refuse_cgroup_v1(self.brings_up(playbook)).await?;
+        }
         self.decide(playbook)?;
         if self.brings_up(playbook) {
             self.warn_of_snapshots();

@@ -1,6 +1,7 @@
 //! What a run on real K3s needs beside its playbooks: the settings of each host, checked before
 //! anything is changed, and the K3s to put on it.
 
+mod cgroups;
 mod download;
 mod elf;
 mod installed;

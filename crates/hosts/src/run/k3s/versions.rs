@@ -192,6 +192,11 @@ impl Run<'_> {
         Some(node.version.as_str()).filter(|version| node.ready && !version.is_empty())
     }
 
+    /// Returns the version that the cluster member on the host `name` runs, or ran last.
+    pub(super) fn current_k3s(&self, name: &str) -> Option<String> {
+        self.found(name).runs().map(str::to_owned)
+    }
+
     fn found(&self, name: &str) -> Found {
         let Some(host) = self.hosts.iter().find(|host| host.name() == name) else {
             return Found::default();

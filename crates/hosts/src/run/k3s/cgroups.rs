@@ -1,0 +1,130 @@
+//! Refuses to upgrade a cgroup v1 host to a kubelet that does not start there.
+//!
+//! The kubelet's `failCgroupV1` exists since Kubernetes 1.31 and is on by default since 1.35
+//! (KEP-5573).
+
+use crate::cluster::rolling::skew::Version;
+use crate::error::{ExitCode, Failure};
+use crate::protocol::{CommandSpec, Observed, Read};
+use crate::run::Run;
+use crate::run::address::{Place, said};
+use crate::run::host::HostRun;
+use crate::template::Var;
+
+/// The first release whose kubelet refuses cgroup v1 by default.
+const FIRST_REFUSING: &str = "v1.35.0";
+
+/// Time limit of the search through a host's settings, in milliseconds.
+const SEARCH_TIMEOUT_MS: u64 = 30_000;
+
+/// The kubelet's settings as the inventory gives them.
+const INVENTORY_SETTINGS: &str =
+    "[(config | default({}))['kubelet-arg'] | default([]), kubelet_config | default({})] | to_json";
+
+impl Run<'_> {
+    /// Checks every host whose K3s crosses 1.35 in this run. `applies_settings` says whether the
+    /// run also writes the inventory's settings; otherwise only those on the host count.
+    ///
+    /// # Errors
+    /// A kubelet would not start. Nothing was changed.
+    pub(in crate::run) async fn refuse_cgroup_v1(
+        &mut self,
+        applies_settings: bool,
+    ) -> Result<(), Failure> {
+        let search = |host| self.cgroup_v1_upgrade(host).map(settings_search).into_iter().collect();
+        let searches: Vec<Vec<Read>> = self.hosts.iter().map(search).collect();
+        if searches.iter().all(Vec::is_empty) {
+            return Ok(());
+        }
+        self.read_all(searches).await;
+        let is_refused = |host: &&HostRun| {
+            let Some(place) = self.cgroup_v1_upgrade(host) else { return false };
+            let mut settings = installed_settings(host, place);
+            if applies_settings {
+                settings.extend(said(&self.context.engine, &host.fleet.vars, INVENTORY_SETTINGS));
+            }
+            !settings.iter().any(|text| accepts_cgroup_v1(text))
+        };
+        let refused: Vec<&str> = self.hosts.iter().filter(is_refused).map(HostRun::name).collect();
+        if refused.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "{}: the kubelet of K3s 1.35 and later does not start on cgroup v1; nothing was changed",
+            refused.join(", ")
+        );
+        Err(Failure::new(ExitCode::Refused, message)
+            .hint("boot the host with `systemd.unified_cgroup_hierarchy=1` to use cgroup v2")
+            .hint(
+                "or add `fail-cgroupv1=false` to `kubelet-arg` in `config`, and apply it with \
+                 `k3sup-rs up` before the upgrade",
+            ))
+    }
+
+    /// Returns the node of `host` if it has a kubelet on cgroup v1 that crosses 1.35 in this run.
+    fn cgroup_v1_upgrade(&self, host: &HostRun) -> Option<&Place> {
+        host.facts()?.cgroups.filter(|cgroups| cgroups.version == 1)?;
+        let place = self.cluster.places.get(host.name())?;
+        place.k3s.as_ref().filter(|node| node.has_kubelet)?;
+        let Var::Plain(source) = self.cluster.more_vars.get(host.name())?.get("k3s_source")? else {
+            return None;
+        };
+        let target = Version::parse(source.get("version")?.as_str()?)?;
+        let current = Version::parse(&self.current_k3s(host.name())?)?;
+        let first_refusing = Version::parse(FIRST_REFUSING)?;
+        (current < first_refusing && target >= first_refusing).then_some(place)
+    }
+}
+
+/// Returns the read that finds the setting in K3s's and the kubelet's configuration files.
+fn settings_search(place: &Place) -> Read {
+    let layout = &place.layout;
+    let mut argv = ["grep", "-rhsiE", "fail-?cgroupv1"].map(str::to_owned).to_vec();
+    argv.extend([
+        layout.config_file.clone(),
+        format!("{}.d", layout.config_file),
+        format!("{}/agent/etc/kubelet.conf.d", layout.data_dir),
+    ]);
+    Read::Command(CommandSpec { argv, timeout_ms: SEARCH_TIMEOUT_MS, ..CommandSpec::default() })
+}
+
+/// Returns the result of [`settings_search`] and the kubelet arguments of the host's service.
+fn installed_settings(host: &HostRun, place: &Place) -> Vec<String> {
+    let installations = host.facts().into_iter().flat_map(|facts| &facts.k3s);
+    let own = installations.filter(|installed| installed.service == place.layout.service);
+    let mut settings: Vec<String> = own
+        .filter_map(|installed| installed.settings.get("kubelet-arg"))
+        .flatten()
+        .cloned()
+        .collect();
+    if let Some(Observed::Output(found)) = host.world.peek(&settings_search(place)) {
+        settings.push(String::from_utf8_lossy(&found.stdout).into_owned());
+    }
+    settings
+}
+
+/// Returns whether `settings` (flags, YAML or JSON) turn the kubelet's refusal off.
+fn accepts_cgroup_v1(settings: &str) -> bool {
+    settings.lines().any(|line| {
+        let code = line.split('#').next().unwrap_or_default().replace([' ', '"', '\''], "");
+        code.contains("fail-cgroupv1=false") || code.contains("failCgroupV1:false")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_setting_is_found_as_a_flag_and_in_a_kubelet_configuration() {
+        for (settings, expected) in [
+            ("  - fail-cgroupv1=false", true),
+            ("failCgroupV1: false # until the reinstall", true),
+            (r#"[[], {"failCgroupV1": false}]"#, true),
+            ("failCgroupV1: true", false),
+            ("# - fail-cgroupv1=false", false),
+        ] {
+            assert_eq!(accepts_cgroup_v1(settings), expected, "{settings}");
+        }
+    }
+}
