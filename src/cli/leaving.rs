@@ -44,7 +44,8 @@ pub(super) async fn judge(run: &RunArgs, node: &str) -> Result<Leaver, Failure> 
     if run.limit.is_some() {
         return Err(bad(format!("--limit makes no sense here: it is about {node}")));
     }
-    let inventory = run.cluster()?;
+    let mut inventory = run.cluster()?;
+    install_only_on(&mut inventory, &[]);
     if inventory.host(node).is_some_and(|host| host.role() == Some(Role::LoadBalancer)) {
         return Err(bad(format!("{node} is a load balancer and no node")).hint(
             "`k3sup-rs reset --limit` clears the host; then take it out of the inventory and run `k3sup-rs up`",
@@ -68,6 +69,12 @@ pub(super) async fn judge(run: &RunArgs, node: &str) -> Result<Leaver, Failure> 
     let reachable = reaches(&inventory, &reach, node).await;
     let name = node.to_owned();
     Ok(Leaver { name, node: known, inventory, asked: Some(asked), leaving, reachable })
+}
+
+/// Lets runs on `inventory` change the K3s of the hosts that are `joining` and of no other member:
+/// an upgrade needs a drain and a rollback, which only `upgrade` has.
+pub(super) fn install_only_on(inventory: &mut Inventory, joining: &[&str]) {
+    inventory.set_extra("k3s_install_on", joining);
 }
 
 /// What the cluster calls the host `name`: by its name, or else by its address.

@@ -55,6 +55,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: true, force: true };
     let run = &args.run;
     let mut leaver = leaving::judge(run, &args.node).await?;
+    let other_host = args.with.as_deref().filter(|with| leaver.inventory.host(with).is_some());
+    leaving::install_only_on(&mut leaver.inventory, &[other_host.unwrap_or(&args.node)]);
     let by = by(&args, &leaver).await?;
     let there = if let By::Address(moved, _) = &by { moved } else { &leaver.inventory };
     let asked = leaver.asked.clone().unwrap_or_default();

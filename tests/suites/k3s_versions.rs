@@ -71,11 +71,32 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
             assert_eq!(output.status.code(), Some(6), "{verb:?} {version}: {}", shown(&output));
             let said = shown(&output);
             assert!(said.contains("v1.33.5+k3s1") && said.contains(version), "{verb:?}: {said}");
-            assert!(said.contains(next), "{verb:?} {version}: {said}");
+            // `replace` upgrades no server, so it refuses an agent that would be newer than they are.
+            assert!(verb[0] == "replace" || said.contains(next), "{verb:?} {version}: {said}");
         }
     }
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), before);
     assert_eq!(versions(&lab), ["v1.33.5+k3s1"; 2]);
+}
+
+#[test]
+fn replace_and_remove_change_the_k3s_of_no_other_node() {
+    let Some(lab) = lab("225.1", 1, 2, "") else { return };
+    lab.up(&[]);
+    let older = release(&lab.dir.path().join("older"), "v1.36.2+k3s1", false);
+    lab.replace_in_inventory(fake(), &older);
+    let processes = state(&lab)["alive"].clone();
+    let assert_untouched = || {
+        for host in ["server1", "agent1"] {
+            assert!(std::fs::read(program(&lab, host)).unwrap() == std::fs::read(fake()).unwrap());
+            assert_eq!(state(&lab)["alive"][host], processes[host], "{host} was restarted");
+        }
+    };
+    lab.verb_ok(&["replace", "agent2"]);
+    assert_untouched();
+    assert_eq!(std::fs::read(program(&lab, "agent2")).unwrap(), std::fs::read(&older).unwrap());
+    lab.verb_ok(&["remove", "agent2"]);
+    assert_untouched();
 }
 
 /// The first three numbers of the lab's addresses.

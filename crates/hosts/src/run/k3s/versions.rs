@@ -1,11 +1,13 @@
 //! Which K3s each host runs, and which one it is to get. What runs keeps its version unless the inventory names
 //! another, and a new node gets the version that the others have. What decides is what the hosts say.
 
+use serde_json::Value as Json;
+
 use super::Host;
 use super::source::{Named, Sources};
 use crate::cluster::layout::Role;
 use crate::cluster::rolling::skew::{self, NodeVersion, Store, Version, is_newer};
-use crate::cluster::view::{Datastore, DiskView};
+use crate::cluster::view::{Datastore, DiskView, NodeView};
 use crate::error::{ExitCode, Failure};
 use crate::playbook::Playbook;
 use crate::protocol::{CommandSpec, Observed, Read};
@@ -13,6 +15,7 @@ use crate::run::address::Place;
 use crate::run::event::EventSink;
 use crate::run::host::HostRun;
 use crate::run::{Job, Run};
+use crate::template::Var;
 
 /// How long a K3s may take to say its version, in milliseconds.
 const VERSION_MS: u64 = 30_000;
@@ -110,6 +113,10 @@ impl Run<'_> {
                 choices.push(Choice::Stays(found.runs().map(str::to_owned)));
                 continue;
             }
+            if found.is_member && found.program.is_some() && self.keeps_k3s(&host.name) {
+                choices.push(Choice::Stays(found.program.clone()));
+                continue;
+            }
             let named = sources.named(&host.said, &host.architecture)?;
             let choice = match found.choose(named, shared) {
                 Some(choice) => choice,
@@ -119,6 +126,15 @@ impl Run<'_> {
             choices.push(choice);
         }
         Ok(choices)
+    }
+
+    /// Returns whether the host `name` keeps its K3s whatever the inventory names. `replace` and
+    /// `remove` set `k3s_install_on` to the hosts that join, which are the only ones to get a K3s.
+    fn keeps_k3s(&self, name: &str) -> bool {
+        match self.fleet.extra.get("k3s_install_on") {
+            Some(Var::Plain(Json::Array(joining))) => !joining.iter().any(|host| host == name),
+            _ => false,
+        }
     }
 
     /// The gate before another version. Tells of versions that go back.
@@ -156,7 +172,8 @@ impl Run<'_> {
             to: choice.version().map(str::to_owned),
         });
         let nodes = self.best_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
-        let is_other = |name: &str| !hosts.iter().any(|host| host.name == name);
+        let is_other =
+            |name: &str| !hosts.iter().any(|host| self.cluster.node_name(&host.name) == name);
         let others = nodes.iter().filter(|node| node.ready && is_other(&node.name));
         let others = others.map(|node| NodeVersion {
             node: node.name.clone(),
@@ -186,9 +203,15 @@ impl Run<'_> {
         self.read_all(questions).await;
     }
 
-    /// The version of the node called `name` when it is ready: that program runs there.
+    /// Returns the node of the host `name`. An adopted node may have another name than its host.
+    fn node_of(&self, name: &str) -> Option<&NodeView> {
+        let node_name = self.cluster.node_name(name);
+        self.best_view()?.nodes.iter().find(|node| node.name == node_name)
+    }
+
+    /// The version of the node of the host `name` when it is ready: that program runs there.
     fn running(&self, name: &str) -> Option<&str> {
-        let node = self.best_view()?.nodes.iter().find(|node| node.name == name)?;
+        let node = self.node_of(name)?;
         Some(node.version.as_str()).filter(|version| node.ready && !version.is_empty())
     }
 
@@ -207,8 +230,7 @@ impl Run<'_> {
             Some(Observed::Output(output)) => crate::version::of_k3s(&output.stdout),
             _ => None,
         };
-        let node =
-            self.best_view().and_then(|view| view.nodes.iter().find(|node| node.name == name));
+        let node = self.node_of(name);
         Found {
             program: self.running(name).map(str::to_owned).or(said),
             node: node.map(|node| node.version.clone()).filter(|version| !version.is_empty()),
