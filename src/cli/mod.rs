@@ -43,6 +43,7 @@ pub mod restore;
 pub mod runs;
 pub mod secrets_encrypt;
 pub mod server;
+mod server_wait;
 pub mod snapshot;
 pub mod snapshot_flags;
 pub mod status;

@@ -176,3 +176,25 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     let state = cluster(&lab);
     assert!(state["nodes"]["server3"].is_null() && state["passwords"]["server3"].is_null());
 }
+
+#[test]
+fn replace_waits_for_a_server_that_is_restarting() {
+    let Some(lab) = lab("225.2", 3, 0, "") else { return };
+    lab.up(&[]);
+    // The second server is dead and the first is down for a moment: the third has no quorum.
+    lab.lab("kill", "server2");
+    lab.lab("kill", "server1");
+    let address = format!("{}.33", lab.net);
+    let mut command = lab.command(lab.args("replace", &["server2", "--with", &address]));
+    let log = lab.dir.path().join("replace.out");
+    let file = std::fs::File::create(&log).unwrap();
+    let mut replace = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
+    let said = || std::fs::read_to_string(&log).unwrap();
+    wait_for("replace to wait or to end", || {
+        (said().contains("may be restarting") || replace.try_wait().unwrap().is_some())
+            .then_some(())
+    });
+    lab.lab("start", "server1");
+    assert!(replace.wait().unwrap().success(), "{}", said());
+    assert!(!said().contains("recover"), "{}", said());
+}

@@ -1,0 +1,71 @@
+//! Waits for a server that is restarting, so that a command does not take it for a dead cluster.
+//!
+//! K3s exits when it loses its leader election, for example while etcd elects a new leader, and its
+//! service starts it again.
+
+use std::time::{Duration, Instant};
+
+use super::output;
+use super::target::{self, Answering};
+use crate::cluster::layout::{Layout, Role};
+use crate::error::Failure;
+use crate::inventory::{Host, Inventory};
+use crate::protocol::{Observed, Read};
+use crate::run::reach::Reach;
+
+/// How long a restarting server may take to answer.
+const RESTART_TIME: Duration = Duration::from_secs(90);
+
+/// Pause between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns a server that answers. If none does, tries again for as long as the service of one is
+/// running or starting, up to [`RESTART_TIME`].
+///
+/// # Errors
+/// No server answers.
+pub(super) async fn answering_server<'a>(
+    inventory: &'a Inventory,
+    reach: &Reach,
+) -> Result<Answering<'a>, Failure> {
+    let mut deadline = None;
+    loop {
+        let failure = match target::view_of_any(inventory, reach).await {
+            Ok(answering) => return Ok(answering),
+            Err(failure) => failure,
+        };
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Err(failure);
+        }
+        if deadline.is_none() {
+            let checks = inventory.servers().map(|host| running_service(inventory, reach, host));
+            let running: Vec<&str> =
+                futures::future::join_all(checks).await.into_iter().flatten().collect();
+            if running.is_empty() {
+                return Err(failure);
+            }
+            output::error(&format!(
+                "no server answers yet; waiting up to {} s for {}, which may be restarting",
+                RESTART_TIME.as_secs(),
+                running.join(", ")
+            ));
+            deadline = Some(Instant::now() + RESTART_TIME);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Returns the name of `host` if its server's service is running or starting.
+async fn running_service<'a>(
+    inventory: &Inventory,
+    reach: &Reach,
+    host: &'a Host,
+) -> Option<&'a str> {
+    let mut session = target::session(reach, host).await.ok()?;
+    let facts = target::facts(session.as_mut()).await.ok()?;
+    let name = Layout::on_host(inventory.distribution, Role::Server, &facts).service;
+    match session.read(vec![Read::Service { name }]).await.ok()?.pop()?.ok()? {
+        Observed::Service(service) if service.active || service.starting => Some(&host.name),
+        _ => None,
+    }
+}
