@@ -185,6 +185,10 @@ impl EventSink for Shared {
         }
         self.0.lock().event(event);
     }
+
+    fn aborted(&mut self) {
+        self.0.lock().aborted();
+    }
 }
 
 /// A finished run and what it ran on.

@@ -40,6 +40,8 @@ pub struct Short {
     /// Columns of the terminal; without one no line is broken.
     width: Option<usize>,
     check: bool,
+    /// The run was refused or interrupted.
+    pub(super) is_aborted: bool,
     /// The play's name, until it is shown.
     title: Option<String>,
     play: String,
@@ -56,6 +58,7 @@ impl Short {
             detail,
             width,
             check: false,
+            is_aborted: false,
             title: None,
             play: String::new(),
             batch: Vec::new(),
@@ -225,6 +228,8 @@ impl Short {
         let all = hosts.len();
         let would = if self.check { "would change" } else { "changed" };
         let ended = match (changed, failed) {
+            // The run did not get far enough to know that there is nothing to change.
+            (0, 0) if self.is_aborted => return Vec::new(),
             (0, 0) => "nothing to change".to_owned(),
             (_, 0) => format!("{would} {changed} of {all} hosts"),
             _ => format!("{would} {changed} of {all} hosts, failed on {failed}"),

@@ -130,6 +130,12 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         self.print(&shown);
     }
 
+    fn aborted(&mut self) {
+        if let Teller::Short(short) | Teller::Quiet(short, _) = &mut self.teller {
+            short.is_aborted = true;
+        }
+    }
+
     fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
         if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
             return None;

@@ -173,6 +173,7 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(6), "{}", shown(&output));
     assert!(shown(&output).contains("no way from Dqlite to etcd"), "{}", shown(&output));
+    assert!(!shown(&output).contains("nothing to change"), "{}", shown(&output));
 }
 
 #[test]

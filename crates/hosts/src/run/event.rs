@@ -160,6 +160,9 @@ pub trait EventSink: Send {
     /// Takes one event. Must not block for long.
     fn event(&mut self, event: &Event);
 
+    /// Announces that the run was refused or interrupted, so the recap that follows is incomplete.
+    fn aborted(&mut self) {}
+
     /// Asks the person who watches, who sees what they type with `echo`; nothing when nobody does.
     fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
         let _ = (question, echo);

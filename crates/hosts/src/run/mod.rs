@@ -236,6 +236,9 @@ async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failu
     let result = run.walk(&playbook).await;
     run.lock.give_back(&run.context, &mut run.hosts).await;
     let elapsed_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+    if result.is_err() {
+        run.context.sinks.lock().report.aborted();
+    }
     let summary = run.summary(elapsed_ms);
     let result = result.map(|()| summary);
     run.context.end(&result);
