@@ -396,7 +396,7 @@ fn sink(args: &RunArgs, purpose: Purpose, is_typed: bool) -> Box<dyn EventSink> 
         _ => Look::Short { width: output::size().map(|(columns, _)| columns), quiet: args.quiet },
     };
     let live = std::io::stderr().is_terminal() && !args.quiet;
-    Box::new(TextSink::new(std::io::stdout(), &look, detail, live))
+    Box::new(TextSink::new(std::io::stdout(), &look, detail, live).with_heartbeat())
 }
 
 /// Connections' progress as events.

@@ -3,6 +3,7 @@
 pub mod answers;
 pub mod checks;
 pub mod cluster;
+mod heartbeat;
 mod live;
 pub mod loads;
 pub mod page;

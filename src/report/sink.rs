@@ -3,6 +3,7 @@
 use std::io::{IsTerminal as _, Write};
 use std::time::Instant;
 
+use super::heartbeat::{self, Heartbeat};
 use super::live::Live;
 use super::short::Short;
 use super::terminal::printable;
@@ -44,6 +45,7 @@ pub struct TextSink<W: Write + Send> {
     detail: Detail,
     teller: Teller,
     live: Option<Live>,
+    heartbeat: Option<Heartbeat>,
     begun: Instant,
 }
 
@@ -58,7 +60,16 @@ impl<W: Write + Send> TextSink<W> {
             }
             Look::Warnings => Teller::Warnings,
         };
-        Self { out, detail, teller, live: live.then(Live::default), begun: Instant::now() }
+        let live = live.then(Live::default);
+        Self { out, detail, teller, live, heartbeat: None, begun: Instant::now() }
+    }
+
+    /// Reports long steps on standard error, unless a live line shows them or the run is quiet.
+    pub(crate) fn with_heartbeat(mut self) -> Self {
+        if self.live.is_none() && matches!(self.teller, Teller::Whole { .. } | Teller::Short(_)) {
+            self.heartbeat = Some(Heartbeat::start(heartbeat::INTERVAL, crate::cli::output::error));
+        }
+        self
     }
 
     fn print(&mut self, lines: &[String]) {
@@ -126,6 +137,9 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         };
         if let Some(live) = &mut self.live {
             live.event(event);
+        }
+        if let Some(heartbeat) = &mut self.heartbeat {
+            heartbeat.event(event);
         }
         self.print(&shown);
     }
