@@ -38,6 +38,7 @@ mod k3s_settings;
 mod k3s_snapshots;
 mod k3s_token;
 mod k3s_uninstall;
+mod k3s_up;
 mod k3s_upgrade;
 mod k3s_verify;
 mod k3s_versions;

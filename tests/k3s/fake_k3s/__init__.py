@@ -4,9 +4,11 @@ A node is up while its process runs. tests/support/k3s.rs writes the launcher th
 `kubectl` hundreds of times, so each command's module is imported only when that command is called.
 """
 
+import os
 import sys
 
 from . import release
+from .files import LAB
 from .log import fatal, log
 
 
@@ -36,6 +38,10 @@ def main() -> None:
     """Dispatch on the command line."""
     command = sys.argv[1] if len(sys.argv) > 1 else ""
     args = sys.argv[2:]
+    # A test that counts the starts of K3s creates this file.
+    if os.path.exists(f"{LAB}/fake-k3s-calls"):
+        with open(f"{LAB}/fake-k3s-calls", "a") as calls:
+            print(*sys.argv[1:], file=calls)
     if command in ("server", "agent") and "--help" in args:
         from .help import print_flags
 

@@ -4,6 +4,7 @@ import json
 import os
 import time
 
+from .api import kubelet_kubeconfig
 from .bootstrap import check_token, cluster_at, password_of
 from .files import write
 from .log import fatal, log
@@ -27,7 +28,7 @@ def agent(config: Json) -> None:
                 if cluster.get("agent_password") != password_of(token):
                     check_token(cluster, token)
                 state["alive"][name] = os.getpid()
-                write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps({"cluster": cluster["ca_hash"]}))
+                write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps(kubelet_kubeconfig(cluster["ca_hash"], config["server"])))
                 waiting = not register(cluster, config, "agent")
                 reason = "Node password rejected, duplicate hostname or contents of '/etc/rancher/node/password' may not match server node-passwd entry, try enabling a unique node name with the --with-node-id flag"
             else:

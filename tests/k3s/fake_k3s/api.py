@@ -13,8 +13,22 @@ from typing import Any
 from . import release
 from .files import LAB, read, write
 from .log import fatal
-from .nodes import readiness
-from .state import Json, State, alive, quorum
+from .resources import refresh_nodes, respond
+from .state import Json, State, quorum
+
+
+def kubelet_kubeconfig(cluster: str, server: str) -> Json:
+    """Return an agent's kubelet.kubeconfig, which names its credentials by file (K3s pkg/daemons/control/deps/deps.go, v1.21).
+
+    `cluster` is the fake's own key: it tells kubectl which cluster of the state to use.
+    """
+    if not release.TLS:
+        return {"cluster": cluster}
+    return {
+        "cluster": cluster,
+        "clusters": [{"name": "local", "cluster": {"server": server, "certificate-authority": f"{release.TLS}/ca.crt"}}],
+        "users": [{"name": "user", "user": {"client-certificate": f"{release.TLS}/client.crt", "client-key": f"{release.TLS}/client.key"}}],
+    }
 
 
 def serve_api(address: tuple[str, int], cluster: str) -> None:
@@ -51,11 +65,12 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
             answer: tuple[int, Any]
             with State() as state:
                 cluster = state["clusters"].get(self.server.cluster)
+                if cluster:
+                    refresh_nodes(state, cluster)
                 if cluster is None or not quorum(state, cluster):
                     answer = 500, "InternalError"
-                elif parts == ["nodes"]:
-                    conditions = lambda name: [readiness(cluster, name, alive(state, name))]
-                    answer = 200, {"items": [{**node, "status": {"conditions": conditions(name)}} for name, node in cluster["nodes"].items()]}
+                elif response := respond(cluster, self.command, self.path, body):
+                    answer = response
                 elif parts[2:] == ["serviceaccounts", "default"]:
                     answer = 200, {}
                 else:
@@ -66,6 +81,8 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
             code, said = answer
             if isinstance(said, str):
                 said = {"kind": "Status", "reason": said, "message": f"{said}: {self.command} {path}"}
+            elif isinstance(said, tuple):
+                said = {"kind": "Status", "reason": said[0], "message": said[1]}
             text = json.dumps(said).encode()
             self.send_response(code)
             self.send_header("Content-Type", "application/json")

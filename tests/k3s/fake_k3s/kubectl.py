@@ -8,7 +8,7 @@ from .arguments import option
 from .bootstrap import own_cluster
 from .etcd import grow_logs
 from .files import DEFAULT_DATA_DIR, LAB, ROOT, read, write
-from .nodes import readiness
+from .resources import refresh_nodes, respond
 from .state import Json, State, alive, local_data_dir, local_nodes, quorum
 
 
@@ -56,29 +56,15 @@ def kubectl(args: list[str]) -> None:
         if cluster is None or pid is False or silent or (cluster["members"] and not quorum(state, cluster)):
             print("The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?", file=sys.stderr)
             sys.exit(1)
-        for node in cluster["nodes"].values():
-            name = node["metadata"]["name"]
-            conditions = [readiness(cluster, name, alive(state, name))]
-            if node["metadata"]["annotations"]:
-                conditions.append({"type": "EtcdIsVoter", "status": "True", "message": "Node is a voting member of the etcd cluster"})
-            node["status"]["conditions"] = conditions
-            node["spec"]["unschedulable"] = name in cluster.get("cordoned", [])
+        refresh_nodes(state, cluster)
         if "--raw" in args:
-            raw = [arg for arg in rest if arg.startswith("/")][0]
-            if raw == "/db/info":
-                if not cluster["members"]:
-                    print("Error from server (BadRequest): etcd datastore disabled", file=sys.stderr)
-                    sys.exit(1)
-                members = [{**one, "peerURLs": [f"https://{one['address']}:2380"], "clientURLs": [f"https://{one['address']}:2379"]} for one in cluster["members"]]
-                print(json.dumps({"members": members}))
-            elif raw.startswith("/api/v1/nodes?"):
-                print(json.dumps({"metadata": {}, "items": list(cluster["nodes"].values())}))
-            else:
-                name = raw.rsplit("/", 1)[1]
-                if name not in cluster["nodes"]:
-                    print(f'Error from server (NotFound): nodes "{name}" not found', file=sys.stderr)
-                    sys.exit(1)
-                print(json.dumps(cluster["nodes"][name]))
+            url = [arg for arg in rest if arg.startswith("/")][0]
+            method = {"get": "GET", "create": "POST", "delete": "DELETE"}[rest[0]]
+            body = json.load(sys.stdin) if method == "POST" else {}
+            code, answer = respond(cluster, method, url, body) or (404, ("NotFound", f"the fake has no {url}"))
+            if code >= 400:
+                sys.exit(f"Error from server ({answer[0]}): {answer[1]}")
+            print(json.dumps(answer))
         elif rest[:2] == ["get", "nodes"]:
             print("\n".join(cluster["nodes"]))
         elif rest == ["get"] and "--filename=-" in args:

@@ -88,7 +88,7 @@ def server(config: Json) -> None:
     user = {"client-certificate-data": data("client.crt"), "client-key-data": data("client.key")} if release.TLS else {"client-key-data": "U0VDUkVU"}
     kubeconfig = {
         "apiVersion": "v1", "kind": "Config", "current-context": "default",
-        "clusters": [{"name": "default", "cluster": {"server": "https://127.0.0.1:6443", "certificate-authority-data": data("ca.crt") if release.TLS else "Q0E="}}],
+        "clusters": [{"name": "default", "cluster": {"server": f"https://{config['node-ip'] if release.TLS else '127.0.0.1'}:6443", "certificate-authority-data": data("ca.crt") if release.TLS else "Q0E="}}],
         "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
         "users": [{"name": "default", "user": user}],
     }

@@ -1,10 +1,11 @@
 //! The host's K3s node: what its disk says, how the cluster looks to it, removing a member, and a new
 //! token.
 //!
-//! It is asked as a person on the host would: `k3s kubectl` with the credentials that K3s keeps
+//! It is asked as a person on the host would: the API with the credentials that K3s keeps
 //! there, and the store with the certificates that K3s's own apiserver uses. Nothing is made for it
 //! and nothing is left behind.
 
+mod api;
 pub(crate) mod authorities;
 mod disk;
 mod installed;
@@ -160,9 +161,7 @@ async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
 
 /// A GET of the API server that listens on this host.
 async fn raw(node: &K3sNode, path: &str) -> Result<Json, String> {
-    let text = kubectl(node, &["get", "--raw", path]).await?;
-    serde_json::from_str(&text)
-        .map_err(|error| format!("{path} is answered with nonsense: {error}"))
+    api::get(node, path).await
 }
 
 async fn kubectl(node: &K3sNode, args: &[&str]) -> Result<String, String> {

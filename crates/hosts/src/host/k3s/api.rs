@@ -1,0 +1,147 @@
+//! Requests to the Kubernetes API with the credentials of a host's K3s node.
+//!
+//! They go over HTTPS directly, because each start of `k3s kubectl` takes up to a second. kubectl
+//! remains the fallback for a kubeconfig or a certificate that only it understands. Errors have
+//! kubectl's wording on both paths.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, Method};
+use serde_json::Value as Json;
+
+use crate::cluster::layout::K3sNode;
+use crate::error::chain;
+use crate::pki::{KeyPairPem, tls};
+use crate::secret::Secret;
+
+/// Time limit of one request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The start of the error for a request that the API server answered with a failure.
+pub(super) const SERVER_ERROR: &str = "Error from server";
+
+/// Returns the object or list at `path`.
+pub(super) async fn get(node: &K3sNode, path: &str) -> Result<Json, String> {
+    request(node, Method::GET, path, None).await
+}
+
+async fn request(
+    node: &K3sNode,
+    method: Method,
+    path: &str,
+    body: Option<&Json>,
+) -> Result<Json, String> {
+    // Without its binary a node counts as not installed, whatever still runs. kubectl's path says so.
+    let endpoint = Endpoint::of(&node.kubeconfig).filter(|_| Path::new(&node.binary).exists());
+    let direct = match endpoint {
+        Some(endpoint) => endpoint.send(method.clone(), path, body).await?,
+        None => None,
+    };
+    let text = match direct {
+        Some(text) => text,
+        None => through_kubectl(node, &method, path, body).await?,
+    };
+    serde_json::from_str(&text).map_err(|error| format!("invalid response to {path}: {error}"))
+}
+
+async fn through_kubectl(
+    node: &K3sNode,
+    method: &Method,
+    path: &str,
+    body: Option<&Json>,
+) -> Result<String, String> {
+    let args: &[&str] = match *method {
+        Method::POST => &["create", "--raw", path, "--filename=-"],
+        Method::DELETE => &["delete", "--raw", path],
+        _ => &["get", "--raw", path],
+    };
+    super::kubectl_with_input(node, args, body.map(|body| body.to_string().into())).await
+}
+
+/// The API server that a kubeconfig names, and a client with its credentials.
+struct Endpoint {
+    client: Client,
+    url: String,
+}
+
+impl Endpoint {
+    /// Reads a kubeconfig as K3s writes it: one cluster, and one user with a client certificate.
+    /// The administrator's has the PEM texts inline, the kubelet's names their files.
+    fn of(kubeconfig: &str) -> Option<Self> {
+        let text = std::fs::read_to_string(kubeconfig).ok()?;
+        let config = crate::yaml::parse(kubeconfig, &text).ok()?.root().to_json();
+        let only = |list: &str, key: &str| match config.get(list)?.as_array()?.as_slice() {
+            [entry] => entry.get(key),
+            _ => None,
+        };
+        let (cluster, user) = (only("clusters", "cluster")?, only("users", "user")?);
+        let pem = |section: &Json, key: &str| {
+            if let Some(data) = section.get(format!("{key}-data")) {
+                return String::from_utf8(STANDARD.decode(data.as_str()?).ok()?).ok();
+            }
+            let file = Path::new(kubeconfig).parent()?.join(section.get(key)?.as_str()?);
+            std::fs::read_to_string(file).ok()
+        };
+        let pair = KeyPairPem {
+            certificate: pem(user, "client-certificate")?,
+            key: Secret::new(pem(user, "client-key")?),
+        };
+        let tls = tls::client(&pem(cluster, "certificate-authority")?, Some(&pair), &[]).ok()?;
+        let client = Client::builder()
+            .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+            .http1_only()
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .timeout(TIMEOUT);
+        let url = cluster.get("server")?.as_str()?.trim_end_matches('/').to_owned();
+        Some(Self { client: client.build().ok()?, url })
+    }
+
+    /// Returns the response's body, or `None` if the request was not sent and kubectl may do better.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Json>,
+    ) -> Result<Option<String>, String> {
+        let mut request = self.client.request(method, format!("{}{path}", self.url));
+        if let Some(body) = body {
+            request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
+        }
+        let response = match request.send().await {
+            Ok(response) => response,
+            Err(error) if error.is_timeout() => {
+                return Err("the API server does not answer in time".to_owned());
+            }
+            Err(error) if is_refused(&error) => {
+                return Err(format!("the connection to the server {} was refused", self.url));
+            }
+            Err(error) if error.is_connect() => return Ok(None),
+            Err(error) => return Err(chain(&error)),
+        };
+        let status = response.status();
+        let body = response.bytes().await.map_err(|error| chain(&error))?;
+        let text = String::from_utf8_lossy(&body).into_owned();
+        if status.is_success() {
+            return Ok(Some(text));
+        }
+        let failure: Json = serde_json::from_str(&text).unwrap_or_default();
+        let field = |key: &str| failure.get(key).and_then(Json::as_str);
+        let reason = field("reason").unwrap_or(status.as_str());
+        Err(format!("{SERVER_ERROR} ({reason}): {}", field("message").unwrap_or(text.trim())))
+    }
+}
+
+/// Returns whether nothing listens at the server's address.
+fn is_refused(error: &reqwest::Error) -> bool {
+    let first: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(first), |cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|cause| cause.kind() == ErrorKind::ConnectionRefused)
+}
