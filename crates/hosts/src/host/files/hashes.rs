@@ -1,4 +1,4 @@
-//! Hashes of programs, remembered from run to run. To hash a program is most of the work of a run that
+//! Hashes of programs and archives, remembered from run to run. To hash a program is most of the work of a run that
 //! changes nothing, and takes seconds on a small board.
 //!
 //! A note holds as long as the boot and all that the file system says of the file are the same. It is a
@@ -17,6 +17,9 @@ use crate::protocol::error::HostResult;
 
 /// Smaller files are hashed sooner than a note is written.
 const BYTES_MIN: u64 = 4 * 1024 * 1024;
+
+/// Extensions of the image archives that K3s imports, which have hundreds of megabytes.
+const ARCHIVES: [&str; 8] = ["tar", "zst", "tzst", "gz", "tgz", "bz2", "tbz", "lz4"];
 
 /// A file that changed so lately may change again within the same tick of its file system's clock.
 const AGE_MIN: Duration = Duration::from_secs(2);
@@ -85,10 +88,11 @@ impl Hashes {
         hex::decode(sha256).is_ok_and(|bytes| bytes.len() == 32).then(|| sha256.to_owned())
     }
 
-    /// Where the note of a program is, and how it begins. Other files have none: a database that is
-    /// written through a mapping changes while its times do not.
+    /// Where the note of a program or an archive is, and how it begins. Other files have none: a
+    /// database that is written through a mapping changes while its times do not.
     fn note(&self, path: &Path, found: &Metadata) -> Option<(PathBuf, String)> {
-        if found.len() < BYTES_MIN || found.mode() & 0o111 == 0 {
+        let is_archive = path.extension().is_some_and(|end| ARCHIVES.iter().any(|it| end == *it));
+        if found.len() < BYTES_MIN || (found.mode() & 0o111 == 0 && !is_archive) {
             return None;
         }
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -136,6 +140,16 @@ mod tests {
         }
         assert_eq!(known(&hashes, &path), None);
         assert_ne!(hashes.of_when(&path, LATER).unwrap(), before);
+    }
+
+    #[test]
+    fn an_image_archive_is_hashed_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let hashes = Hashes::kept_in(Some(dir.path().join("notes")));
+        let archive = dir.path().join("images.tar.zst");
+        fs::rename(file(dir.path(), BYTES_MIN, 0o644).0, &archive).unwrap();
+        let sha256 = hashes.of_when(&archive, LATER).unwrap();
+        assert_eq!(known(&hashes, &archive), Some(sha256));
     }
 
     #[test]
