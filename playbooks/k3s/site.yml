@@ -180,6 +180,8 @@
             removes: "{{ layout.data_dir }}/server/db"
           when: bootstrap.action == 'rejoin'
 
+    - name: Pod check
+      import_tasks: k3s/pod-check-request.yml
     - name: Restart if something changed
       meta: flush_handlers
     # The unit is of the notifying kind: it has started when the server votes and its API answers.
@@ -204,6 +206,13 @@
     - name: Who watches the snapshots
       import_tasks: k3s/snapshot-monitor.yml
   handlers:
+    - name: Schedule a pod check after the restart
+      listen: restart the node
+      copy:
+        content: ""
+        dest: "{{ layout.data_dir }}/k3sup-pod-check"
+        mode: "0600"
+      when: node.ready and pod_check | default(true) | bool and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -315,6 +324,8 @@
     - name: Node of the same name
       import_tasks: k3s/forget-password.yml
       when: not node.ready
+    - name: Pod check
+      import_tasks: k3s/pod-check-request.yml
     - name: Restart if something changed
       meta: flush_handlers
     - name: Service runs now and after a boot
@@ -327,6 +338,13 @@
       ready:
         timeout: 300
   handlers:
+    - name: Schedule a pod check after the restart
+      listen: restart the node
+      copy:
+        content: ""
+        dest: "{{ layout.data_dir }}/k3sup-pod-check"
+        mode: "0600"
+      when: node.ready and pod_check | default(true) | bool and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -337,3 +355,13 @@
       listen: restart the node
       ready:
         timeout: 300
+
+# A restore runs this playbook for some hosts at a time, and must finish whatever pods do.
+- name: Pods can start
+  hosts: servers:agents
+  vars:
+    pod_check_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
+  tasks:
+    - name: Pod check
+      import_tasks: k3s/pod-check.yml
+      when: pod_check | default(true) | bool and not run.past_fence and not ansible_check_mode and pod_check_servers | length > 0

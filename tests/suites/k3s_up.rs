@@ -1,9 +1,72 @@
 //! What `up` checks on a K3s cluster, and what a run with nothing to change costs. On lab hosts,
 //! with the fake K3s.
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
-use crate::support::k3s::beside;
+use crate::support::Lab;
+use crate::support::k3s::{beside, lab, state};
+
+/// Returns the nodes of all probes so far, sorted, and asserts that no probe is left.
+#[track_caller]
+fn probed(lab: &Lab) -> Vec<String> {
+    let state = state(lab);
+    let cluster = state["clusters"].as_object().unwrap().values().next().unwrap();
+    assert_eq!(cluster["pods"], json!({}));
+    let mut nodes: Vec<String> =
+        serde_json::from_value(cluster["pods_created_on"].clone()).unwrap();
+    nodes.sort();
+    nodes
+}
+
+#[track_caller]
+fn assert_up_fails_on_agent(lab: &Lab) {
+    let said = lab.refused("up", &["-e", "pod_check_timeout=5"], 2);
+    assert!(said.contains("no pod can start on node agent1: FailedCreatePodSandBox"), "{said}");
+    assert!(said.contains("can't get final child's PID from pipe"), "{said}");
+    assert!(said.contains("failed on agent1\n") && !said.contains("The cluster is up"), "{said}");
+}
+
+#[test]
+fn up_fails_until_a_pod_can_start_on_every_new_node() {
+    let Some(lab) = lab("226.2", 1, 1, "") else { return };
+    let broken = lab.host_dir("agent1").join("fake-k3s-broken-runtime");
+    std::fs::create_dir_all(lab.host_dir("agent1")).unwrap();
+    std::fs::write(&broken, "").unwrap();
+    assert_up_fails_on_agent(&lab);
+    assert_eq!(probed(&lab), ["agent1", "server1"]);
+    // Nothing is left to change now, and the cluster has no pod that could show the fault.
+    assert_up_fails_on_agent(&lab);
+    lab.up(&["-e", "pod_check=false"]);
+
+    std::fs::remove_file(&broken).unwrap();
+    assert!(lab.up(&[]).contains("The cluster is up"));
+    let before = probed(&lab);
+    assert!(lab.up(&[]).contains("nothing to change"));
+    assert_eq!(probed(&lab), before, "a run with nothing to change creates nothing");
+
+    // A new setting may be what breaks the runtime.
+    std::fs::write(&broken, "").unwrap();
+    lab.say("    config: {snapshotter: native}\n");
+    assert_up_fails_on_agent(&lab);
+}
+
+#[test]
+fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
+    // This K3s has an API server, so these probes go over HTTPS and the others through kubectl.
+    let Some(lab) = crate::k3s_verify::lab("226.3", 1, 1) else { return };
+    lab.up(&[]);
+    std::fs::write(lab.host_dir("agent1").join("fake-k3s-stuck-pod"), "").unwrap();
+    assert!(lab.up(&[]).contains("nothing to change"));
+    assert_eq!(probed(&lab), ["agent1", "agent1", "server1"]);
+
+    std::fs::write(lab.host_dir("agent1").join("fake-k3s-broken-runtime"), "").unwrap();
+    assert_up_fails_on_agent(&lab);
+
+    std::fs::write(beside(&lab, "fake-k3s-denies-pods"), "").unwrap();
+    let said = lab.up(&[]);
+    assert!(said.contains("agent1: could not check that pods start"), "{said}");
+    assert!(said.contains("admission webhook"), "{said}");
+}
 
 #[test]
 fn a_run_with_nothing_to_change_starts_no_k3s_and_takes_few_round_trips() {
@@ -18,5 +81,5 @@ fn a_run_with_nothing_to_change_starts_no_k3s_and_takes_few_round_trips() {
     let hosts = recap["hosts"].as_array().unwrap();
     assert!(hosts.iter().all(|host| host["changed"] == 0), "{recap:#}");
     let round_trips: Vec<&Json> = hosts.iter().map(|host| &host["round_trips"]).collect();
-    assert_eq!(round_trips, [3, 3, 3, 3]);
+    assert_eq!(round_trips, [4, 3, 3, 3], "the first server is also asked for stuck pods");
 }

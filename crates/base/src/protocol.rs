@@ -10,6 +10,7 @@ mod machine;
 mod mark;
 mod measure;
 mod parts;
+mod pods;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,7 @@ pub use machine::{Machine, Mount, Nic, NicAddress};
 pub use mark::{MARK, is_marked};
 pub use measure::{DiskSpeed, Door, Measure, Measured, MetricsSource, Opened, Reached, Vitals};
 pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceAction};
+pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
 
 use crate::cluster::layout::K3sNode;
 
@@ -280,6 +282,11 @@ pub enum Read {
     },
     /// The answer to a request that changes nothing where it goes: [`Observed::Http`].
     Http(Box<HttpRequest>),
+    /// The nodes whose kubelet fails to create the sandbox of a pending pod: [`Observed::Names`].
+    K3sSandboxFailures {
+        /// The server that is asked.
+        node: K3sNode,
+    },
 }
 
 /// `text` with the values that `known` has for them in the place of `$NAME` and `${NAME}`. Names that it
@@ -533,5 +540,14 @@ pub enum Change {
         node: K3sNode,
         /// The snapshot's name.
         name: String,
+    },
+    /// Create a pod on each of some nodes, wait for its sandbox and delete it: [`Done::PodProbes`].
+    ProbeK3sPods {
+        /// The server that is asked.
+        node: K3sNode,
+        /// Names of the nodes to probe.
+        targets: Vec<String>,
+        /// How long each pod may take, in milliseconds.
+        timeout_ms: u64,
     },
 }

@@ -3,6 +3,7 @@
 from typing import Any
 
 from .nodes import readiness
+from .pods import respond_about_pods
 from .state import Json, alive
 
 # A status code with an object, or with the reason and the message of a failure.
@@ -34,4 +35,4 @@ def respond(cluster: Json, method: str, url: str, body: Json) -> Response | None
     if path.startswith("/api/v1/nodes/"):
         name = path.rsplit("/", 1)[1]
         return (200, cluster["nodes"][name]) if name in cluster["nodes"] else (404, ("NotFound", f'nodes "{name}" not found'))
-    return None
+    return respond_about_pods(cluster, method, url, body)

@@ -285,6 +285,8 @@ pub enum Done {
     Kept(String),
     /// To [`Change::SaveK3sSnapshot`].
     Snapshot(SavedSnapshot),
+    /// To [`Change::ProbeK3sPods`]: each node's name and result.
+    PodProbes(Vec<(String, super::PodProbe)>),
 }
 
 /// A snapshot that K3s has saved.

@@ -119,6 +119,9 @@ impl Host {
             Read::K3sTokenHash { data_dir } => {
                 k3s::token::hash(&data_dir).await.map(Observed::Text)
             }
+            Read::K3sSandboxFailures { node } => {
+                Ok(Observed::Names(k3s::pods::sandbox_failures(&node).await))
+            }
             Read::Measure(what) => measure(what, &self.doors).await.map(Observed::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
                 .await
@@ -197,6 +200,9 @@ impl Host {
             Change::HandOverK3s { node } => k3s::hand_over(&node).await?,
             Change::RotateK3sToken { data_dir, supervisor, token } => {
                 k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
+            }
+            Change::ProbeK3sPods { node, targets, timeout_ms } => {
+                return Ok(Done::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
             }
             Change::MakeK3sAuthorities { data_dir, path } => {
                 blocking(move || k3s::authorities::make(&data_dir, &path)).await?;

@@ -366,6 +366,10 @@ fn change_time(change: &Change) -> Duration {
         Change::Run(spec) => command_time(spec),
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
         Change::UnpackSnapshot { .. } => SNAPSHOT_TIME,
+        Change::ProbeK3sPods { targets, timeout_ms, .. } => {
+            let rounds = targets.len().div_ceil(crate::protocol::POD_PROBES_AT_ONCE);
+            Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
+        }
         // The lists of what there is may have to be fetched between two tries.
         Change::Packages { .. } => Duration::from_millis(3 * PACKAGES_TIMEOUT_MS),
         _ => Duration::ZERO,

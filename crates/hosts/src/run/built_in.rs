@@ -32,6 +32,8 @@ built_in![
     "playbooks/k3s/kept.yml",
     "playbooks/k3s/kubelet.yml",
     "playbooks/k3s/os-upgrade.yml",
+    "playbooks/k3s/pod-check-request.yml",
+    "playbooks/k3s/pod-check.yml",
     "playbooks/k3s/reboot.yml",
     "playbooks/k3s/reencryption-wait.yml",
     "playbooks/k3s/remove-node.yml",

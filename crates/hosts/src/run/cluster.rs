@@ -228,7 +228,11 @@ impl ClusterState {
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
         if let Some(ready) = self.ready.get(host) {
             let supervisor = place.map(|place| place.supervisor.as_str());
-            set("node", json!({ "ready": ready, "supervisor": supervisor }));
+            let k3s = place.and_then(|place| place.k3s.as_ref());
+            let has_kubelet = k3s.is_some_and(|node| node.has_kubelet);
+            let node =
+                json!({ "ready": ready, "supervisor": supervisor, "has_kubelet": has_kubelet });
+            set("node", node);
             set("bootstrap", self.bootstrap(host));
             set("doors", self.doors(servers).into());
             vars.insert("cluster_token".to_owned(), Var::Secret(self.token()));

@@ -336,7 +336,7 @@ pub(super) fn fill_node(
     input: &mut Input,
 ) {
     let Some(place) = cluster.places.get(host.name()) else { return };
-    if matches!(step.task.module.name, "ready" | "member" | "token") {
+    if matches!(step.task.module.name, "ready" | "member" | "token" | "pod_probe") {
         let mut default = |key: &str, value: &str| {
             input.args.entry(key).or_insert_with(|| value.into());
         };

@@ -283,6 +283,7 @@ impl<'a> Run<'a> {
             "id": job.id,
             "stamp": job.stamp,
             "ends_cluster": job.options.ends_cluster,
+            "past_fence": job.options.past_fence,
         });
         let mut own_vars = options_as_vars(&job.options);
         own_vars.insert("run".to_owned(), Var::Plain(about_run));

@@ -54,6 +54,7 @@ mod mount;
 mod package;
 mod pacman;
 mod paths;
+mod pod_probe;
 mod python;
 mod ready;
 mod reboot;
@@ -140,6 +141,7 @@ static TABLE: &[&Spec] = &[
     &pacman::PACMAN,
     &meta::PAUSE,
     &setup::PING,
+    &pod_probe::POD_PROBE,
     &command::RAW,
     &ready::READY,
     &reboot::REBOOT,

@@ -25,6 +25,7 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         // A service may write what it likes, as a command may, and goes on doing so.
         Change::Service { .. } => moves_by_itself(read) || is_of_files(read),
         Change::ReloadUnits => matches!(read, Read::Service { .. }),
+        Change::ProbeK3sPods { .. } => matches!(read, Read::K3sSandboxFailures { .. }),
         Change::MakeK3sAuthorities { .. }
         | Change::SaveK3sSnapshot { .. }
         | Change::DeleteK3sSnapshot { .. } => is_of_files(read),
@@ -62,6 +63,7 @@ pub fn moves_by_itself(read: &Read) -> bool {
             | Read::K3sDisk { .. }
             | Read::K3sCluster { .. }
             | Read::K3sReady { .. }
+            | Read::K3sSandboxFailures { .. }
             | Read::K3sTokenHash { .. }
             | Read::Command(_)
     )
@@ -92,6 +94,7 @@ pub fn is_cheap(read: &Read) -> bool {
             | Read::Digest { .. }
             | Read::Glob { .. }
             | Read::Http(_)
+            | Read::K3sSandboxFailures { .. }
             | Read::TcpText { .. }
             | Read::Tree { .. }
     )

@@ -44,6 +44,7 @@ pub fn describe(change: &Change) -> String {
         Change::ForgetNode { name, .. } => format!("forget the node {name}"),
         Change::HandOver { .. } | Change::HandOverK3s { .. } => "let another lead".to_owned(),
         Change::RotateK3sToken { .. } => "give the cluster another token".to_owned(),
+        Change::ProbeK3sPods { targets, .. } => format!("start a pod on {}", targets.join(", ")),
         Change::MakeK3sAuthorities { path, .. } => format!("make new CAs in {path}"),
         Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),
         Change::DeleteK3sSnapshot { name, .. } => format!("delete the local snapshot {name}"),

@@ -31,6 +31,24 @@ pub(super) async fn get(node: &K3sNode, path: &str) -> Result<Json, String> {
     request(node, Method::GET, path, None).await
 }
 
+/// Creates `object` in the collection at `path`, and returns it as it was stored.
+pub(super) async fn create(node: &K3sNode, path: &str, object: &Json) -> Result<Json, String> {
+    request(node, Method::POST, path, Some(object)).await
+}
+
+/// Deletes the object or collection at `path`. One that does not exist is no error.
+pub(super) async fn delete(node: &K3sNode, path: &str) -> Result<(), String> {
+    match request(node, Method::DELETE, path, None).await {
+        Err(error) if !has_reason(&error, "NotFound") => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether `error` is the API server's failure with this reason, for example `NotFound`.
+pub(super) fn has_reason(error: &str, reason: &str) -> bool {
+    error.starts_with(&format!("{SERVER_ERROR} ({reason})"))
+}
+
 async fn request(
     node: &K3sNode,
     method: Method,

@@ -9,6 +9,7 @@ mod api;
 pub(crate) mod authorities;
 mod disk;
 mod installed;
+pub(crate) mod pods;
 mod settings;
 pub(crate) mod snapshots;
 mod store;

@@ -185,6 +185,7 @@ impl World {
                 })
             }
             Read::K3sDisk { .. } => Observed::Disk(None),
+            Read::K3sSandboxFailures { .. } => Observed::Names(None),
             Read::K3sCluster { .. } => Observed::Cluster(None),
             Read::K3sReady { .. } => Observed::Ready(Err("the fakes run no K3s".to_owned())),
             Read::Disk { .. } => Observed::Disk(host.disk.as_ref().and_then(Disk::view)),
@@ -294,6 +295,7 @@ impl World {
             | Change::HandOverK3s { .. }
             | Change::SaveK3sSnapshot { .. }
             | Change::DeleteK3sSnapshot { .. }
+            | Change::ProbeK3sPods { .. }
             | Change::RotateK3sToken { .. }
             | Change::MakeK3sAuthorities { .. }
             | Change::UnpackSnapshot { .. } => {}

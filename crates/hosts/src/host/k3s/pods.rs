@@ -1,0 +1,209 @@
+//! Finds out whether pods can start on K3s nodes, without pulling an image.
+//!
+//! The probe is a pod whose image does not exist and must not be pulled. A kubelet creates a pod's
+//! sandbox and network first and looks at the image only then (Kubernetes
+//! `pkg/kubelet/kuberuntime/kuberuntime_manager.go`, `SyncPod`), so its complaint about the image
+//! proves that the runtime and the CNI plugin work.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use serde_json::{Value as Json, json};
+
+use super::{POLL_INTERVAL, api};
+use crate::cluster::layout::K3sNode;
+use crate::protocol::{POD_PROBES_AT_ONCE, PodProbe};
+
+/// The probe's namespace, which always exists and which admission policies usually exempt.
+const NAMESPACE: &str = "/api/v1/namespaces/kube-system";
+
+/// Pending pods that are bound to a node. The limit bounds the cost on a large cluster.
+const PENDING_PODS: &str =
+    "/api/v1/pods?fieldSelector=status.phase%3DPending,spec.nodeName%21%3D&limit=200";
+
+/// The kubelets' reports of sandboxes that they could not create.
+const SANDBOX_EVENTS: &str =
+    "/api/v1/events?fieldSelector=reason%3DFailedCreatePodSandBox&limit=500";
+
+/// Reasons for which a container waits once its sandbox runs. Those about pulling occur where the
+/// `AlwaysPullImages` admission plugin overrides the probe's pull policy.
+const IMAGE_REASONS: [&str; 3] = ["ErrImageNeverPull", "ErrImagePull", "ImagePullBackOff"];
+
+/// How often the deletion of a probe is tried.
+const DELETE_ATTEMPTS: usize = 3;
+
+/// Answers [`crate::protocol::Read::K3sSandboxFailures`]; `None` if the API does not answer.
+///
+/// This is only a suspicion: the cause may be in the pod, such as a missing runtime class.
+pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
+    let pods = api::get(server, PENDING_PODS).await.ok()?;
+    let waiting: Vec<&Json> = items(&pods).filter(|pod| !has_sandbox(pod)).collect();
+    if waiting.is_empty() {
+        return Some(Vec::new());
+    }
+    let events = api::get(server, SANDBOX_EVENTS).await.ok()?;
+    let failed: BTreeSet<&str> =
+        items(&events).map(|event| text(event, "/involvedObject/uid")).collect();
+    let stuck = waiting.into_iter().filter(|pod| failed.contains(text(pod, "/metadata/uid")));
+    let nodes: BTreeSet<&str> = stuck.map(|pod| text(pod, "/spec/nodeName")).collect();
+    Some(nodes.into_iter().map(str::to_owned).collect())
+}
+
+/// Carries out [`crate::protocol::Change::ProbeK3sPods`].
+pub(crate) async fn probe(
+    server: &K3sNode,
+    targets: Vec<String>,
+    timeout_ms: u64,
+) -> Vec<(String, PodProbe)> {
+    let timeout = Duration::from_millis(timeout_ms);
+    let probes = futures::stream::iter(targets).map(|target| async move {
+        let result = probe_node(server, &target, timeout).await;
+        (target, result)
+    });
+    probes.buffer_unordered(POD_PROBES_AT_ONCE).collect().await
+}
+
+async fn probe_node(server: &K3sNode, target: &str, timeout: Duration) -> PodProbe {
+    let deadline = Instant::now() + timeout;
+    // The name is the same in every run, so that one replaces what a killed one left.
+    let name = format!("k3sup-rs-probe-{target}");
+    let path = format!("{NAMESPACE}/pods/{name}");
+    let result = match create(server, &manifest(&name, target, timeout), &path, deadline).await {
+        Ok(uid) => watch(server, &path, &uid, deadline).await,
+        Err(result) => result,
+    };
+    // Also after a failed creation: only its response may have been lost.
+    let mut deleted = Ok(());
+    for _ in 0..DELETE_ATTEMPTS {
+        deleted = api::delete(server, &path).await;
+        if deleted.is_ok() {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    // Events expire by themselves, so a failure does not matter.
+    let events = format!("{NAMESPACE}/events?fieldSelector=involvedObject.name%3D{name}");
+    let _ = api::delete(server, &events).await;
+    match (result, deleted) {
+        (PodProbe::Started, Err(error)) => {
+            PodProbe::Inconclusive(format!("cannot delete the pod kube-system/{name}: {error}"))
+        }
+        (result, _) => result,
+    }
+}
+
+/// Returns the probe: a pod that needs no scheduler, tolerates every taint, preempts nothing and
+/// meets the `restricted` Pod Security Standard.
+fn manifest(name: &str, target: &str, timeout: Duration) -> Json {
+    json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": { "name": name, "labels": { "app.kubernetes.io/managed-by": "k3sup-rs" } },
+        "spec": {
+            "nodeName": target,
+            "tolerations": [{ "operator": "Exists" }],
+            "restartPolicy": "Never",
+            "terminationGracePeriodSeconds": 0,
+            // If it is ever left behind it ends, and a finished pod does not block a drain.
+            "activeDeadlineSeconds": timeout.as_secs() + 60,
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "securityContext": {
+                "runAsNonRoot": true,
+                "runAsUser": 65535,
+                "seccompProfile": { "type": "RuntimeDefault" },
+            },
+            "containers": [{
+                "name": "probe",
+                "image": "probe.invalid/no-such-image:0",
+                "imagePullPolicy": "Never",
+                "securityContext": {
+                    "allowPrivilegeEscalation": false,
+                    "readOnlyRootFilesystem": true,
+                    "capabilities": { "drop": ["ALL"] },
+                },
+            }],
+        },
+    })
+}
+
+/// Creates the pod and returns its UID, or else the probe's result.
+async fn create(
+    server: &K3sNode,
+    pod: &Json,
+    path: &str,
+    deadline: Instant,
+) -> Result<String, PodProbe> {
+    loop {
+        let error = match api::create(server, &format!("{NAMESPACE}/pods"), pod).await {
+            Ok(created) => return Ok(text(&created, "/metadata/uid").to_owned()),
+            Err(error) => error,
+        };
+        // A new cluster admits no pod until its controller manager has made the default account.
+        let lacks_account = error.contains("error looking up service account");
+        let is_denied = ["Forbidden", "Invalid"].iter().any(|it| api::has_reason(&error, it))
+            || error.contains("webhook");
+        let is_late = Instant::now() >= deadline;
+        if lacks_account && is_late {
+            return Err(PodProbe::Failed(error));
+        }
+        if !lacks_account && (is_denied || is_late) {
+            return Err(PodProbe::Inconclusive(error));
+        }
+        if api::has_reason(&error, "AlreadyExists") {
+            // If this fails, so does the next creation, which reports it.
+            let _ = api::delete(server, path).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits for the pod's sandbox. A failure counts only at the deadline: the kubelet tries again, and
+/// on a new node the first attempts fail until the network is set up.
+async fn watch(server: &K3sNode, path: &str, uid: &str, deadline: Instant) -> PodProbe {
+    loop {
+        let is_late = Instant::now() >= deadline;
+        match api::get(server, path).await {
+            Ok(pod) if has_sandbox(&pod) => return PodProbe::Started,
+            // The kubelet did not admit it, for example because the node is full.
+            Ok(pod) if text(&pod, "/status/phase") == "Failed" => {
+                return PodProbe::Inconclusive(text(&pod, "/status/message").to_owned());
+            }
+            Ok(_) if is_late => return PodProbe::Failed(last_warning(server, uid).await),
+            Err(error) if is_late || api::has_reason(&error, "NotFound") => {
+                return PodProbe::Inconclusive(error);
+            }
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the kubelet's latest warning about the pod with this UID.
+async fn last_warning(server: &K3sNode, uid: &str) -> String {
+    let path = format!("{NAMESPACE}/events?fieldSelector=involvedObject.uid%3D{uid}");
+    let events = api::get(server, &path).await.unwrap_or_default();
+    let warnings = items(&events).filter(|event| text(event, "/type") == "Warning");
+    match warnings.max_by_key(|event| text(event, "/lastTimestamp")) {
+        Some(event) => format!("{}: {}", text(event, "/reason"), text(event, "/message")),
+        None => "its sandbox did not start in time, and the kubelet reports no error".to_owned(),
+    }
+}
+
+/// Returns whether the status of `pod` shows that its sandbox has started.
+fn has_sandbox(pod: &Json) -> bool {
+    let lists = ["/status/initContainerStatuses", "/status/containerStatuses"];
+    let mut containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
+    containers.any(|container| {
+        container.pointer("/state/running").is_some()
+            || IMAGE_REASONS.contains(&text(container, "/state/waiting/reason"))
+    })
+}
+
+fn items(list: &Json) -> impl Iterator<Item = &Json> {
+    list.get("items").and_then(Json::as_array).into_iter().flatten()
+}
+
+fn text<'a>(value: &'a Json, path: &str) -> &'a str {
+    value.pointer(path).and_then(Json::as_str).unwrap_or_default()
+}

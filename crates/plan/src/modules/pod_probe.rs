@@ -1,0 +1,71 @@
+//! `pod_probe`: finds out, through a K3s server, whether pods can start on nodes.
+//!
+//! The result has `failures` and `inconclusive`, each a mapping of node names to reasons. The task
+//! itself does not fail, so that a playbook can fail the hosts concerned.
+
+use serde::Deserialize;
+use serde_json::{Map, Value as Json};
+
+use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
+use crate::cluster::layout::K3sNode;
+use crate::protocol::{Change, Done, Observed, PodProbe, Read};
+
+const TIMEOUT_SECONDS_DEFAULT: u64 = 180;
+
+pub(super) static POD_PROBE: Spec = Spec {
+    conclude,
+    ..plain("pod_probe", &["nodes", "if_stuck", "timeout"], &[], nothing_to_see, plan)
+};
+
+#[derive(Deserialize)]
+struct Args {
+    /// Nodes that are probed in any case.
+    #[serde(default)]
+    nodes: Vec<String>,
+    /// Nodes that are probed only if their kubelet fails to create some pod's sandbox.
+    #[serde(default)]
+    if_stuck: Vec<String>,
+    timeout: Option<u64>,
+    /// The host's K3s node; the run fills it in.
+    k3s: Option<K3sNode>,
+}
+
+fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+    let Args { nodes: mut targets, if_stuck, timeout, k3s } = input.decode()?;
+    let Some(node) = k3s.filter(|node| node.is_server) else {
+        return Err(PlanError::failed("`pod_probe` must run on a K3s server"));
+    };
+    let others: Vec<String> = if_stuck.into_iter().filter(|it| !targets.contains(it)).collect();
+    if !others.is_empty() {
+        match world.get(&Read::K3sSandboxFailures { node: node.clone() })? {
+            Observed::Names(stuck) => {
+                targets.extend(stuck.iter().flatten().filter(|it| others.contains(it)).cloned());
+            }
+            other => return Err(odd(other)),
+        }
+    }
+    // The probe is gone when the task ends.
+    let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
+    plan.say("failures", Map::new());
+    plan.say("inconclusive", Map::new());
+    if !targets.is_empty() {
+        let timeout_ms = timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT).saturating_mul(1000);
+        let reason = format!("no pod is known to start on {}", targets.join(", "));
+        plan.change(Change::ProbeK3sPods { node, targets, timeout_ms }, reason);
+    }
+    Ok(plan)
+}
+
+fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+    let [Done::PodProbes(probes)] = done else { return };
+    for (node, probe) in probes {
+        let (key, reason) = match probe {
+            PodProbe::Started => continue,
+            PodProbe::Failed(reason) => ("failures", reason),
+            PodProbe::Inconclusive(reason) => ("inconclusive", reason),
+        };
+        if let Some(Json::Object(reasons)) = result.get_mut(key) {
+            reasons.insert(node.clone(), reason.as_str().into());
+        }
+    }
+}

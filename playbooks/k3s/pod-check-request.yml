@@ -1,0 +1,15 @@
+# Marks the node for k3s/pod-check.yml before it is started. The marker stays until the check has passed, so that a run after a failed or a
+# killed one checks again.
+
+- name: Request a pod check
+  when: not node.ready and pod_check | default(true) | bool and not run.past_fence
+  block:
+    - name: Create the data directory
+      file:
+        path: "{{ layout.data_dir }}"
+        state: directory
+    - name: Schedule a pod check
+      copy:
+        content: ""
+        dest: "{{ layout.data_dir }}/k3sup-pod-check"
+        mode: "0600"
