@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::config::Observer;
@@ -36,6 +36,11 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const STALL: Duration = Duration::from_secs(30);
 /// Pause after the checkpoint failed and was set aside.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// How many compacted versions are freed before other tasks get their turn.
+const TRIM_STEP: usize = 1000;
+
+/// A request to bring the checkpoint up to date. It is answered by being dropped.
+type CatchUp = oneshot::Sender<()>;
 
 /// The checkpoint of a member.
 pub(crate) struct Keeper {
@@ -45,20 +50,30 @@ pub(crate) struct Keeper {
     state: Arc<State>,
     /// It holds the state up to some entry, and only changes need to be added.
     complete: bool,
+    catch_up: (mpsc::UnboundedSender<CatchUp>, mpsc::UnboundedReceiver<CatchUp>),
 }
 
 /// The checkpoint of a running member, for others than its keeper. Of no effect once the member
 /// has stopped, or when it goes on without a checkpoint.
 #[derive(Clone, Default)]
-pub struct CheckpointHandle(Weak<Checkpointer>);
+pub struct CheckpointHandle {
+    checkpointer: Weak<Checkpointer>,
+    catch_up: Option<mpsc::UnboundedSender<CatchUp>>,
+}
 
 impl CheckpointHandle {
     /// Rewrites it into fresh files, without what is dead. Done at once when there is none, or
     /// none that is whole: that will be written afresh anyway. After another error it was set
     /// aside, and the member writes a new one.
     pub async fn defragment(&self) -> Result<(), CheckpointError> {
+        // What was compacted just now is dead only once the checkpoint has learned of it.
+        if let Some(requests) = &self.catch_up {
+            let (request, answered) = oneshot::channel();
+            drop(requests.send(request));
+            let _ = answered.await;
+        }
         let (done, rewritten) = oneshot::channel();
-        match self.0.upgrade() {
+        match self.checkpointer.upgrade() {
             Some(checkpointer) => checkpointer.defragment(Box::new(move |result| {
                 let _ = done.send(result);
             })),
@@ -177,7 +192,14 @@ impl Keeper {
         };
         k3sup_rs_allocator::give_back();
         let checkpointer = Arc::new(checkpointer);
-        Self { checkpointer, observer: None, cluster, state, complete }
+        Self {
+            checkpointer,
+            observer: None,
+            cluster,
+            state,
+            complete,
+            catch_up: mpsc::unbounded_channel(),
+        }
     }
 
     /// With somebody who is told how long each batch took.
@@ -187,29 +209,48 @@ impl Keeper {
 
     /// For who wants to know its size or have it rewritten.
     pub(crate) fn handle(&self) -> CheckpointHandle {
-        CheckpointHandle(Arc::downgrade(&self.checkpointer))
+        CheckpointHandle {
+            checkpointer: Arc::downgrade(&self.checkpointer),
+            catch_up: Some(self.catch_up.0.clone()),
+        }
     }
 
     /// Adds what changed, again and again.
     pub(crate) async fn run(mut self) {
+        let mut request: Option<CatchUp> = None;
         loop {
-            match self.keep().await {
+            let kept = if request.is_some() { self.catch_up().await } else { self.keep().await };
+            drop(request);
+            request = match kept {
                 Ok(()) => self.pause().await,
                 Err(error) => {
                     tracing::warn!(%error, "the checkpoint begins afresh");
                     self.complete = false;
-                    sleep(RETRY_PAUSE).await;
+                    timeout(RETRY_PAUSE, self.catch_up.1.recv()).await.ok().flatten()
                 }
-            }
+            };
         }
     }
 
-    /// Waits until there is enough to do.
-    async fn pause(&self) {
+    /// Waits until there is enough to do, or until a request comes.
+    async fn pause(&mut self) -> Option<CatchUp> {
         let end = tokio::time::Instant::now() + INTERVAL;
         while tokio::time::Instant::now() < end && self.state.unsaved_bytes() < CHANGES_BYTES_MAX {
-            sleep(LOOK_INTERVAL).await;
+            if let Ok(request) = timeout(LOOK_INTERVAL, self.catch_up.1.recv()).await {
+                return request;
+            }
         }
+        None
+    }
+
+    /// Adds what changed, and removes all that was compacted.
+    async fn catch_up(&mut self) -> Result<(), KeepError> {
+        // The state keeps a compacted version for as long as the checkpoint lacks its successor.
+        self.keep().await?;
+        while self.state.trim(TRIM_STEP) {
+            tokio::task::yield_now().await;
+        }
+        self.keep().await
     }
 
     /// Adds what changed since the last time, or begins with everything.
