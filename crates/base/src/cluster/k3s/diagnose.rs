@@ -3,6 +3,8 @@
 //! K3s says everything somewhere in its log, and goes on trying for ever with most of it; the texts
 //! are those of its sources, older ones among them.
 
+use super::log::{is_store_full, names_cause, relevant_lines};
+
 /// What is wrong, and what mends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diagnosis {
@@ -11,6 +13,24 @@ pub struct Diagnosis {
     /// What to do.
     pub remedy: &'static str,
 }
+
+/// K3s's refusal to start with files that differ from the datastore (`pkg/cluster/bootstrap.go`).
+const NEWER_THAN_DATASTORE: &str = "newer than datastore and could cause a cluster outage";
+
+/// That refusal for the keys of Secrets, where K3s's own advice to remove the file can lose data.
+const NEWER_ENCRYPTION_KEYS: Diagnosis = Diagnosis {
+    cause: "this server has encryption keys for Secrets that the datastore lacks: a key rotation was \
+            interrupted, or an older snapshot was restored",
+    remedy: "do NOT remove encryption-config.json, whatever the log says: it may hold the only copy of a key \
+             in use. Copy server/cred of every server to a safe place and restart no other server. Only if \
+             `kubectl get secrets -A` succeeds through another server is the file no longer needed; \
+             otherwise restore a snapshot from before the rotation",
+};
+
+const STORE_FULL: Diagnosis = Diagnosis {
+    cause: "the datastore is full: it has reached its quota and refuses all writes",
+    remedy: "run `k3sup-rs defrag`, which also works while K3s keeps crashing",
+};
 
 /// Texts of the log, any of which means the diagnosis. Those that say the cause come before those
 /// that only say the consequence.
@@ -24,8 +44,47 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
+        &["please pass --token to complete the restoration"],
+        Diagnosis {
+            cause: "K3s restores a snapshot only with `--token` or an existing server/token; `token-file` does \
+                    not count",
+            remedy: "write the token that the snapshot was taken with to server/token in the data directory, \
+                     and run again",
+        },
+    ),
+    (
+        &["cannot perform cluster-reset while server URL is set"],
+        Diagnosis {
+            cause: "K3s refuses to reset a server that has a `server` setting",
+            remedy: "remove `server` from its configuration, and K3S_URL from its environment, for the reset",
+        },
+    ),
+    (
+        &["etcd: snapshot path does not exist"],
+        Diagnosis {
+            cause: "the snapshot to restore is not on this server",
+            remedy: "`k3sup-rs snapshot ls` shows where snapshots are, and `k3sup-rs snapshot push` uploads one",
+        },
+    ),
+    (
+        &["kubelet is configured to not run on a host using cgroup v1"],
+        Diagnosis {
+            cause: "the host uses cgroup v1, which the kubelet refuses since Kubernetes 1.35",
+            remedy: "boot it with `systemd.unified_cgroup_hierarchy=1`, or set `failCgroupV1: false` in \
+                     `kubelet_config`",
+        },
+    ),
+    (
+        &["bootstrap data already found and encrypted with different token"],
+        Diagnosis {
+            cause: "the token is not the cluster's, or K3s opened other data than intended: the datastore was \
+                    encrypted with another token",
+            remedy: "use the token that the data was written with (server/token on a running server; for a \
+                     snapshot, the token of that time), and check that `data-dir` is the service's",
+        },
+    ),
+    (
         &[
-            "bootstrap data already found and encrypted with different token",
             "no bootstrap data found in datastore - check server token value",
             "failed to normalize server token",
             "invalid token format",
@@ -50,10 +109,16 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
-        &[
-            "duplicate node name found",
-            "duplicate hostname or contents of '/etc/rancher/node/password'",
-        ],
+        &["Node password rejected", "unable to verify password for node"],
+        Diagnosis {
+            cause: "the node's password is not the one that the cluster keeps for its name: the host was \
+                    reinstalled, or another host has the same name",
+            remedy: "`kubectl -n kube-system delete secret NAME.node-password.k3s`, or keep \
+                     /etc/rancher/node when a host is installed anew",
+        },
+    ),
+    (
+        &["duplicate node name found"],
         Diagnosis {
             cause: "the cluster knows another node of this name, or this one from before it was installed \
                     anew",
@@ -62,19 +127,12 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
-        &["Node password rejected", "unable to verify password for node"],
+        &[NEWER_THAN_DATASTORE],
         Diagnosis {
-            cause: "the node's password is not the one that the cluster keeps for its name",
-            remedy: "`kubectl -n kube-system delete secret NAME.node-password.k3s`, or keep \
-                     /etc/rancher/node when a host is installed anew",
-        },
-    ),
-    (
-        &["newer than datastore and could cause a cluster outage"],
-        Diagnosis {
-            cause: "files of this server are newer than the cluster's: the clocks of the servers differ",
-            remedy: "set the clocks right (NTP), move the files that the log names away and start again: they \
-                     are made anew from the datastore",
+            cause: "files of this server are newer than the cluster's: an older snapshot was restored, they \
+                    were edited, or the clocks of the servers differ",
+            remedy: "check the clocks (NTP), move the files that the log names to a safe place and start \
+                     again: K3s recreates them from the datastore",
         },
     ),
     (
@@ -103,17 +161,10 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
-        &["etcd: snapshot path does not exist", "etcd disabled"],
+        &["etcd disabled"],
         Diagnosis {
             cause: "the server to join through has no embedded etcd",
             remedy: "join through one that has, or set `datastore_endpoint` on all servers",
-        },
-    ),
-    (
-        &["etcdserver: mvcc: database space exceeded", "NOSPACE"],
-        Diagnosis {
-            cause: "the datastore is full",
-            remedy: "compact and defragment it, or raise `etcd-arg: quota-backend-bytes=…`; then clear the alarm",
         },
     ),
     (
@@ -143,7 +194,7 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         Diagnosis { cause: "K3s does not run as root", remedy: "set `ansible_become: true`" },
     ),
     (
-        &["flag provided but not defined", "Unknown flag"],
+        &["flag provided but not defined"],
         Diagnosis {
             cause: "this version of K3s does not know a setting",
             remedy: "the log names it; take it out of `config`, or use a K3s that has it",
@@ -202,17 +253,24 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
 /// The cause that the log of a node tells, if it is one that is known. The last of several causes
 /// that exclude each other is not looked for: the table's order decides.
 pub fn diagnose(log: &str) -> Option<Diagnosis> {
-    let says = |text: &&str| log.contains(*text);
+    let lines = relevant_lines(log);
+    let has_newer_keys =
+        |line: &&str| line.contains(NEWER_THAN_DATASTORE) && line.contains("/encryption-");
+    if lines.iter().any(has_newer_keys) {
+        return Some(NEWER_ENCRYPTION_KEYS);
+    }
+    if is_store_full(log) {
+        return Some(STORE_FULL);
+    }
+    let says = |text: &&str| lines.iter().any(|line| line.contains(*text));
     TABLE.iter().find(|(texts, _)| texts.iter().any(says)).map(|(_, found)| *found)
 }
 
 /// Lines of a log that are worth showing: those that name a cause, and the last ones.
 pub fn telling_lines(log: &str, last: usize) -> String {
-    let lines: Vec<&str> = log.lines().collect();
+    let lines = relevant_lines(log);
     let tail = lines.len().saturating_sub(last);
-    let telling = |line: &&str| {
-        line.contains("level=fatal") || line.contains("critical configuration mismatched")
-    };
+    let telling = |line: &&str| names_cause(line);
     let mut kept: Vec<&str> = Vec::new();
     for line in
         lines.iter().take(tail).copied().filter(telling).chain(lines.iter().skip(tail).copied())
@@ -255,8 +313,20 @@ mod tests {
         (
             "msg=\"Waiting to retrieve agent configuration; server is not ready: Node password rejected, duplicate \
              hostname or contents of '/etc/rancher/node/password' may not match server node-passwd entry\"",
-            "another node of this name",
+            "password",
         ),
+        (
+            "/d/server/token does not exist, please pass --token to complete the restoration",
+            "`--token`",
+        ),
+        (
+            "cannot perform cluster-reset while server URL is set - remove server",
+            "`server` setting",
+        ),
+        ("kubelet is configured to not run on a host using cgroup v1.", "cgroup v1"),
+        ("start managed database: etcd: snapshot path does not exist: /x", "snapshot to restore"),
+        ("bootstrap data already found and encrypted with different token", "other data"),
+        ("401 Unauthorized\npanic: etcdserver: mvcc: database space exceeded", "quota"),
         ("unable to verify password for node a1: hash does not match", "password"),
         (
             "msg=\"Waiting for other members to finish joining etcd cluster: etcdserver: too many learner members \
@@ -303,6 +373,28 @@ mod tests {
         }
         assert_eq!(diagnose("level=info msg=\"Starting k3s v1.36.3+k3s1\""), None);
         assert_eq!(diagnose(""), None);
+    }
+
+    #[test]
+    fn harmless_lines_are_no_cause() {
+        assert_eq!(diagnose("msg=\"Unknown flag --x found in config.yaml, skipping\""), None);
+        assert_eq!(diagnose("level=info msg=\"NOSPACE disarmed successfully\""), None);
+    }
+
+    #[test]
+    fn encryption_keys_are_never_to_be_removed() {
+        let log =
+            format!("/d/server/cred/encryption-config.json, /d/x {NEWER_THAN_DATASTORE}. Remove");
+        assert!(diagnose(&log).unwrap().remedy.starts_with("do NOT remove"));
+    }
+
+    #[test]
+    fn a_crash_or_a_shutdown_shows_its_cause_and_not_its_trace() {
+        let trace = "main.run(0x1)\n\t/go/src/io/io.go:35 +0x5b\n".repeat(20);
+        let log = format!("a\npanic: boom\n\ngoroutine 1 [running]:\n{trace}b");
+        assert_eq!(telling_lines(&log, 1), "panic: boom\nb");
+        let cause = "level=error msg=\"Shutdown request received: kubelet exited\"";
+        assert_eq!(telling_lines(&format!("{cause}\na\nb"), 1), format!("{cause}\nb"));
     }
 
     #[test]

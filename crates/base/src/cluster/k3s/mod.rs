@@ -8,4 +8,5 @@ pub mod diagnose;
 pub mod flags;
 pub mod installed;
 pub mod kubeconfig;
+pub mod log;
 pub mod token;

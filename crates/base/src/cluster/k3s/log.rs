@@ -1,0 +1,152 @@
+//! Picks the lines that matter out of a node's log. Pure.
+//!
+//! A K3s that crashes is restarted within seconds, and one crash may print thousands of lines of stack
+//! traces, so the cause is rarely among the last lines.
+
+/// How many lines of a service's log are searched.
+pub const SEARCHED_LINES: u32 = 20_000;
+
+/// How many of the last lines are kept, whatever they say.
+const TAIL_LINES: usize = 150;
+
+/// The first line of each start (`pkg/cli/server/server.go`, `pkg/cli/agent/agent.go`).
+const START: &str = "Starting k3s ";
+
+/// etcd's error for a write that exceeds its quota.
+const STORE_FULL: &str = "mvcc: database space exceeded";
+
+/// Returns the lines of the current and the previous start that can explain a failure: the last ones,
+/// all fatal ones, and the last one about the quota. Stack traces are left out.
+pub fn relevant_lines(log: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = log.lines().filter(|line| !is_stack_trace(line)).collect();
+    let starts = lines.iter().enumerate().filter(|(_, line)| line.contains(START));
+    if let Some((previous_start, _)) = starts.rev().nth(1) {
+        lines.drain(..previous_start);
+    }
+    let tail = lines.len().saturating_sub(TAIL_LINES);
+    let quota = lines.iter().rposition(|line| reports_full_store(line).is_some());
+    let is_kept = |index: usize, line: &str| {
+        index >= tail || Some(index) == quota || line.contains(START) || names_cause(line)
+    };
+    let kept = lines.into_iter().enumerate().filter(|(index, line)| is_kept(*index, line));
+    kept.map(|(_, line)| line).collect()
+}
+
+/// Returns whether etcd refused writes for lack of space, and its alarm was not cleared since.
+pub fn is_store_full(log: &str) -> bool {
+    relevant_lines(log).into_iter().rev().find_map(reports_full_store) == Some(true)
+}
+
+/// Returns the message with which the service last failed.
+pub fn failure_message(log: &str) -> Option<&str> {
+    let lines = relevant_lines(log);
+    let last = lines.iter().rposition(|line| is_fatal(line))?;
+    // The first fatal line of a start is the cause; later ones follow from it.
+    let start = lines.iter().take(last).rposition(|line| line.contains(START)).unwrap_or(last);
+    lines.into_iter().skip(start).find(|line| is_fatal(line)).map(message)
+}
+
+/// Returns whether a line must be shown, however long ago it was logged.
+pub(super) fn names_cause(line: &str) -> bool {
+    is_fatal(line) || line.contains("critical configuration mismatched")
+}
+
+/// Returns `Some(true)` if a line reports a full store, and `Some(false)` if it reports the repair.
+fn reports_full_store(line: &str) -> Option<bool> {
+    let cleared = ["alarm disarmed", "Alarms disarmed", "NOSPACE disarmed"];
+    if cleared.iter().any(|text| line.contains(text)) {
+        return Some(false);
+    }
+    (line.contains(STORE_FULL) || line.contains("NOSPACE")).then_some(true)
+}
+
+/// Returns a line without the journal's prefix, `TIME HOST k3s[PID]: `.
+fn message(line: &str) -> &str {
+    let is_prefix = |head: &str| {
+        head.split(' ').count() <= 5 && head.ends_with(|last: char| last.is_ascii_digit())
+    };
+    line.split_once("]: ").filter(|(head, _)| is_prefix(head)).map_or(line, |(_, rest)| rest).trim()
+}
+
+fn is_fatal(line: &str) -> bool {
+    let text = message(line);
+    let beginnings = ["panic: ", "fatal error: ", "Error: ", "error: "];
+    // Newer versions log the cause as an error and shut down in order (`pkg/signals/signals.go`).
+    let parts = [
+        "level=fatal",
+        "level=panic",
+        "\"level\":\"fatal\"",
+        "\"level\":\"panic\"",
+        "Shutdown request received: ",
+    ];
+    // Kubernetes' own fatal lines begin with `F`, month and day.
+    let date = text.strip_prefix('F').and_then(|rest| rest.get(..4));
+    beginnings.iter().any(|beginning| text.starts_with(beginning))
+        || parts.iter().any(|part| text.contains(part))
+        || date.is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Returns whether a line is blank or belongs to a stack trace of Go's.
+fn is_stack_trace(line: &str) -> bool {
+    let text = message(line);
+    let first_word = text.split(' ').next().unwrap_or_default();
+    let is_plain = !first_word.contains('"');
+    let is_location = first_word.contains(".go:") || first_word.contains(".s:");
+    let is_call = first_word.contains('(') && text.ends_with(')');
+    text.is_empty()
+        || text.starts_with("goroutine ")
+        || text.starts_with("created by ")
+        || (is_plain && (is_location || is_call))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PANIC: &str = "panic: etcdserver: mvcc: database space exceeded";
+    const STARTING: &str = "level=info msg=\"Starting k3s v1.21.3+k3s1 (1d1f220f)\"";
+
+    fn journal(lines: &[&str]) -> String {
+        let line = |text: &&str| format!("2026-01-01T00:00:00+0000 s1 k3s[42]: {text}");
+        lines.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    /// A crash with a long trace, and the next start well under way.
+    fn crash_loop() -> Vec<&'static str> {
+        let trace = [
+            "goroutine 7 [running]:",
+            "io.(*pipe).Read(0xc000, {0x1, 0x2})",
+            "        /usr/local/go/src/io/io.go:35 +0x5b",
+            "created by main.run",
+        ];
+        let noise = vec!["level=info msg=\"Waiting for the API server\""; 400];
+        [&[STARTING, PANIC], trace.repeat(500).as_slice(), &[STARTING], &noise].concat()
+    }
+
+    #[test]
+    fn the_cause_is_found_behind_traces_and_the_next_start() {
+        let log = journal(&crash_loop());
+        assert_eq!(failure_message(&log), Some(PANIC));
+        assert!(is_store_full(&log));
+        let kept = relevant_lines(&log).join("\n");
+        assert!(!kept.contains("io.go") && !kept.contains("goroutine") && !kept.contains("pipe"));
+        assert_eq!(failure_message(&kept), Some(PANIC), "the condensed log says the same");
+    }
+
+    #[test]
+    fn a_failure_that_is_over_is_not_reported() {
+        let restarted = journal(&[crash_loop(), vec![STARTING]].concat());
+        assert_eq!((failure_message(&restarted), is_store_full(&restarted)), (None, false));
+        let disarmed = "{\"level\":\"warn\",\"msg\":\"alarm disarmed\",\"alarm\":\"NOSPACE\"}";
+        assert!(!is_store_full(&journal(&[STARTING, PANIC, STARTING, disarmed])));
+        assert!(is_store_full(&journal(&[STARTING, disarmed, PANIC])));
+    }
+
+    #[test]
+    fn the_first_fatal_line_of_a_start_is_its_cause() {
+        let cause = "level=error msg=\"Shutdown request received: \\\"kubelet exited\\\"\"";
+        let log = journal(&[STARTING, cause, "F0101 00:00:01.0 42 x.go:1] lease lost", "stopped"]);
+        assert_eq!(failure_message(&log), Some(cause));
+        assert_eq!(failure_message("level=info msg=\"Shutdown request received\"\nlast"), None);
+    }
+}
