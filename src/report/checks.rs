@@ -98,23 +98,66 @@ pub fn wrong(findings: &[Finding], style: Style) -> String {
     let mut wrong: Vec<&Finding> =
         findings.iter().filter(|found| found.severity >= Severity::Warning).collect();
     wrong.sort_by_key(|found| std::cmp::Reverse(found.severity));
-    wrong.iter().map(|found| told(found, style)).collect::<Vec<_>>().join("\n")
+    let mut groups: Vec<Vec<&Finding>> = Vec::new();
+    for found in wrong {
+        let is_alike = |group: &&mut Vec<&Finding>| group.iter().all(|other| alike(found, other));
+        match groups.iter_mut().find(is_alike) {
+            Some(group) => group.push(found),
+            None => groups.push(vec![found]),
+        }
+    }
+    groups.iter().map(|group| block(group, style)).collect::<Vec<_>>().join("\n")
 }
 
-fn told(found: &Finding, style: Style) -> String {
-    let host = found.host.as_deref().map(|host| format!("{host}: ")).unwrap_or_default();
-    let mut text = format!(
-        "{}: {host}{}\n    {}: {}\n    why: {}",
-        mark(found.severity, style),
-        found.message,
-        found.check.name(),
-        found.value,
-        found.why
-    );
-    if let Some(action) = &found.action {
+/// Returns whether two hosts have the same finding, apart from the numbers that were measured.
+fn alike(one: &Finding, other: &Finding) -> bool {
+    let key = |found: &Finding| {
+        let text = found.message.replace(|each: char| each.is_ascii_digit(), "");
+        (found.severity, found.check, text, shared_action(found), found.host.is_some())
+    };
+    one.host != other.host && key(one) == key(other)
+}
+
+/// Returns a finding's action without the name of its own host.
+fn shared_action(found: &Finding) -> Option<String> {
+    let host = found.host.as_deref().unwrap_or_default();
+    Some(found.action.as_ref()?.replace(&format!(" on {host};"), " on each;"))
+}
+
+/// Renders findings that are alike: a line for each distinct message, then what they share.
+fn block(group: &[&Finding], style: Style) -> String {
+    let Some(first) = group.first() else { return String::new() };
+    let mut text = String::new();
+    for (hosts, message) in hosts_by(group, |found| &found.message) {
+        let hosts = if hosts.is_empty() { hosts } else { format!("{hosts}: ") };
+        let _ = writeln!(text, "{}: {hosts}{message}", mark(first.severity, style));
+    }
+    let values = match hosts_by(group, |found| &found.value).as_slice() {
+        [(_, value)] => (*value).to_owned(),
+        several => {
+            let each = several.iter().map(|(hosts, value)| format!("{value} ({hosts})"));
+            each.collect::<Vec<_>>().join(", ")
+        }
+    };
+    let _ = write!(text, "    {}: {values}\n    why: {}", first.check.name(), first.why);
+    let action = if group.len() > 1 { shared_action(first) } else { first.action.clone() };
+    if let Some(action) = action {
         let _ = write!(text, "\n    now: {action}");
     }
     text
+}
+
+/// Returns each distinct text of a group with the hosts that have it, in the group's order.
+fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(String, &'a str)> {
+    let mut distinct: Vec<(String, &str)> = Vec::new();
+    for found in group {
+        let host = found.host.as_deref().unwrap_or_default();
+        match distinct.iter_mut().find(|(_, known)| known == text(found)) {
+            Some((hosts, _)) => *hosts = format!("{hosts}, {host}"),
+            None => distinct.push((host.to_owned(), text(found))),
+        }
+    }
+    distinct
 }
 
 /// What `doctor` says: what is wrong, and a line that sums it up.
@@ -205,5 +248,18 @@ mod tests {
         assert_eq!(diagnosis(&fine, Style::default()), "ok: 1 thing looked at, nothing is wrong");
         let painted = wrong(&findings(), Style { colour: true });
         assert!(painted.starts_with("\u{1b}[31mbad\u{1b}[0m: "), "{painted}");
+    }
+
+    #[test]
+    fn a_finding_that_several_hosts_share_is_shown_once() {
+        let slow = |host, ms: u32| {
+            let (value, message) = (format!("{ms} ms"), format!("a write takes {ms} ms"));
+            finding(Check::DiskSpeed, Some(host), Severity::Warning, &value, &message)
+        };
+        let text = wrong(&[slow("s1", 12), slow("s2", 30), slow("s3", 12)], Style::default());
+        let expected = "warning: s1, s3: a write takes 12 ms\nwarning: s2: a write takes 30 ms\n    \
+                        fsync: 12 ms (s1, s3), 30 ms (s2)\n";
+        assert!(text.starts_with(expected), "{text}");
+        assert_eq!((text.matches("why:").count(), text.matches("now:").count()), (1, 1));
     }
 }
