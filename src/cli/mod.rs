@@ -8,6 +8,7 @@ pub mod bundle;
 pub mod certificate;
 pub mod clusters;
 pub mod completion;
+pub mod defrag;
 pub mod doctor;
 pub mod etcd;
 pub mod etcd_snapshot;
@@ -43,6 +44,7 @@ pub mod restore;
 pub mod runs;
 pub mod secrets_encrypt;
 pub mod server;
+mod server_session;
 mod server_wait;
 pub mod snapshot;
 pub mod snapshot_flags;
@@ -121,6 +123,8 @@ pub enum Command {
     Restore(Box<restore::Args>),
     /// Make a cluster again of what a lost quorum left
     Recover(Box<restore::RecoverArgs>),
+    /// Repair a full store: compact it, defragment its members and clear its alarm
+    Defrag(defrag::Args),
     /// Show members, leader, quorum, certificates and nodes of a cluster
     Status(status::Args),
     /// Write one page about a cluster: map, versions, certificates, snapshots, runs, outages
@@ -265,6 +269,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Verify(args) => block_on(verify::run(args)),
         Command::Restore(args) => block_on(restore::run(*args)),
         Command::Recover(args) => block_on(restore::recover(*args)),
+        Command::Defrag(args) => block_on(defrag::run(args)),
         Command::Status(args) => block_on(status::run(args)),
         Command::Report(args) => block_on(report::run(args)),
         Command::Runs(command) => runs::run(&command),

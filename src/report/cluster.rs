@@ -92,7 +92,7 @@ fn members(view: &ClusterView) -> String {
     for member in &view.members {
         rows.add_row([
             if member.name.is_empty() { "<unstarted>" } else { &member.name }.to_owned(),
-            member.id.clone(),
+            member.hex_id().unwrap_or("-").to_owned(),
             role(view, member).to_owned(),
             if member.healthy { "yes" } else { "NO" }.to_owned(),
             if member.healthy { view.term.to_string() } else { "-".to_owned() },

@@ -144,3 +144,36 @@ fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
     assert!(removed.status.success() && !is_local(&lab, "server1", &name), "{}", shown(&removed));
     assert_eq!(s3.objects(), [name]);
 }
+
+#[test]
+fn status_and_doctor_report_the_age_of_the_newest_snapshot() {
+    let s3 = bucket("212.8");
+    let Some(lab) = lab("212.8", 1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
+    lab.up(&[]);
+    let finding = || {
+        let output = lab.run(["doctor", "-i", lab.inventory_path(), "--output", "json"]);
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let mut findings = report["findings"].as_array().unwrap().iter();
+        findings.find(|found| found["check"] == "snapshots").unwrap().clone()
+    };
+    assert_eq!(finding()["value"], "none");
+
+    // An old snapshot is on the disk, and only an older one is in S3.
+    fill(&s3, "etcd-snapshot", 1);
+    let directory = lab.host_dir("server1").join("var/lib/rancher/k3s/server/db/snapshots");
+    std::fs::create_dir_all(&directory).unwrap();
+    std::fs::write(directory.join("etcd-snapshot-server1-1700009999"), "x").unwrap();
+    let standing = &lab.known_status()["snapshots"][0];
+    assert_eq!(standing["last_unix_s"], 1_700_009_999, "{standing}");
+    assert_eq!(standing["uploaded_unix_s"], 1_700_000_000, "{standing}");
+    assert!(finding()["message"].as_str().unwrap().contains("on its own disk only"));
+
+    let (name, _) = save(&lab, &[]);
+    let found = finding();
+    assert!(found["severity"] == "good" && found["value"].to_string().contains("in S3"), "{found}");
+    let text = lab.ok(["status", "-i", lab.inventory_path()]);
+    assert!(text.contains(&name), "{text}");
+    let member = text.lines().find(|line| line.starts_with("server1-")).unwrap();
+    let id = member.split_whitespace().nth(1).unwrap();
+    assert!(u64::from_str_radix(id, 16).is_ok(), "the ID column has etcd's ID: {text}");
+}

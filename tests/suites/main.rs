@@ -21,6 +21,7 @@ mod cases;
 mod clients;
 mod daily;
 mod damaged;
+mod defrag;
 mod downgrade;
 mod etcd;
 mod etcdctl;

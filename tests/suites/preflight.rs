@@ -213,7 +213,7 @@ fn full_store(lab: &Lab) {
     assert_eq!(code, Some(1));
     let alarms = of(&found, "alarms", "");
     assert!(alarms[0]["value"].as_str().unwrap().starts_with("NOSPACE on member "), "{alarms:?}");
-    assert!(alarms[0]["action"].as_str().unwrap().contains("etcdctl alarm disarm"));
+    assert!(alarms[0]["action"].as_str().unwrap().contains("k3sup-rs defrag"));
     assert!(!alarms[0]["why"].as_str().unwrap().is_empty());
 }
 

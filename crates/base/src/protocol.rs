@@ -11,6 +11,7 @@ mod mark;
 mod measure;
 mod parts;
 mod pods;
+mod store;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,7 @@ pub use mark::{MARK, is_marked};
 pub use measure::{DiskSpeed, Door, Measure, Measured, MetricsSource, Opened, Reached, Vitals};
 pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceAction};
 pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
+pub use store::{StoreEndpoint, StoreMaintenance, StoreStatus};
 
 use crate::cluster::layout::K3sNode;
 
@@ -549,5 +551,12 @@ pub enum Change {
         targets: Vec<String>,
         /// How long each pod may take, in milliseconds.
         timeout_ms: u64,
+    },
+    /// Carry out one step of maintenance on the host's member of the store.
+    MaintainStore {
+        /// The member.
+        endpoint: StoreEndpoint,
+        /// The step.
+        step: StoreMaintenance,
     },
 }

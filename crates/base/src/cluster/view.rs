@@ -102,6 +102,16 @@ pub struct MemberView {
     pub db_bytes: Option<u64>,
     /// Version of its binary, when known.
     pub version: Option<String>,
+    /// etcd's ID of a K3s member in hex, when known. For K3s, `id` holds the member's name.
+    pub etcd_id: Option<String>,
+}
+
+impl MemberView {
+    /// Returns the ID that `etcdctl` knows the member by, if it is known.
+    pub fn hex_id(&self) -> Option<&str> {
+        let is_hex = self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        self.etcd_id.as_deref().or(is_hex.then_some(&self.id))
+    }
 }
 
 /// A node, as `kubectl get nodes` would list it.

@@ -3,6 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::store::{StoreEndpoint, StoreStatus};
+use crate::cluster::layout::K3sNode;
+use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::CertificateView;
 
 /// Something to measure.
@@ -48,6 +51,18 @@ pub enum Measure {
     },
     /// The node's counters, in Prometheus' text form: [`Measured::Metrics`].
     Metrics(MetricsSource),
+    /// The size, quota and alarms of the host's member of the store: [`Measured::Store`].
+    Store(StoreEndpoint),
+    /// The newest snapshots of the host's K3s server, on its disk and in S3:
+    /// [`Measured::Snapshots`].
+    K3sSnapshots(K3sNode),
+    /// The lines of a node's log that can explain a failure: [`Measured::Log`].
+    NodeLog {
+        /// The unit's name without `.service`.
+        service: String,
+        /// The node is K3s, whose log is searched much further back.
+        is_k3s: bool,
+    },
 }
 
 /// A port at an address.
@@ -95,6 +110,12 @@ pub enum Measured {
     Certificates(Vec<CertificateView>),
     /// To [`Measure::Metrics`]; `None` when nothing answers.
     Metrics(Option<String>),
+    /// To [`Measure::Store`].
+    Store(StoreStatus),
+    /// To [`Measure::K3sSnapshots`]; `None` on a server without an etcd member.
+    Snapshots(Option<Box<SnapshotStanding>>),
+    /// To [`Measure::NodeLog`].
+    Log(String),
 }
 
 /// Clock, load and memory.

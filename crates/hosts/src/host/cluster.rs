@@ -22,6 +22,17 @@ pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<crate::cluster::resto
     crate::raft::reset::log_end(&data.store(), &data.db()).map_err(failed)
 }
 
+/// Returns the files of the administrator's client certificate on a server.
+pub(super) fn tls_files(data_dir: &str) -> TlsFiles {
+    let tls = Path::new(data_dir).join("server/tls");
+    let bundle = tls.join("server-ca-bundle.crt");
+    TlsFiles {
+        ca: if bundle.exists() { bundle } else { tls.join("server-ca.crt") },
+        cert: tls.join("client-admin.crt"),
+        key: tls.join("client-admin.key"),
+    }
+}
+
 /// To [`crate::protocol::Read::StoreHash`].
 pub(crate) async fn store_hash(
     data_dir: &str,
@@ -30,14 +41,7 @@ pub(crate) async fn store_hash(
 ) -> HostResult<(i64, u32)> {
     let failed =
         |why: String| HostError::other(format!("cannot ask {endpoint} for its hash: {why}"));
-    let tls = Path::new(data_dir).join("server/tls");
-    let bundle = tls.join("server-ca-bundle.crt");
-    let files = TlsFiles {
-        ca: if bundle.exists() { bundle } else { tls.join("server-ca.crt") },
-        cert: tls.join("client-admin.crt"),
-        key: tls.join("client-admin.key"),
-    };
-    let client = connect(&[endpoint.to_owned()], Some(&files));
+    let client = connect(&[endpoint.to_owned()], Some(&tls_files(data_dir)));
     match client.map_err(|error| failed(chain(&error)))?.hash_at(revision).await {
         Some(answer) => answer.map_err(|status| failed(status.message().to_owned())),
         None => Err(failed("no answer".to_owned())),

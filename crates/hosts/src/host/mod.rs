@@ -14,6 +14,7 @@ mod http;
 mod k3s;
 mod lock;
 mod machine;
+mod maintenance;
 mod measure;
 mod packages;
 mod serve;

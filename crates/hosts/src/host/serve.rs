@@ -122,7 +122,7 @@ impl Host {
             Read::K3sSandboxFailures { node } => {
                 Ok(Observed::Names(k3s::pods::sandbox_failures(&node).await))
             }
-            Read::Measure(what) => measure(what, &self.doors).await.map(Observed::Measured),
+            Read::Measure(what) => measure(what, self).await.map(Observed::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
                 .await
                 .map(|paths| Observed::Names(Some(paths))),
@@ -206,6 +206,9 @@ impl Host {
             }
             Change::MakeK3sAuthorities { data_dir, path } => {
                 blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
+            }
+            Change::MaintainStore { endpoint, step } => {
+                super::maintenance::maintain(&endpoint, step).await?;
             }
             Change::SaveK3sSnapshot { node, base } => {
                 let saved = k3s::snapshots::save(self.lab_root.as_deref(), &node, &base).await;

@@ -104,5 +104,6 @@ fn member(
         lag,
         db_bytes: answer.as_ref().map(|own| own.db_bytes),
         version: answer.map(|own| own.version),
+        etcd_id: None,
     }
 }

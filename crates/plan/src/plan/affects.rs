@@ -37,6 +37,7 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         | Change::RemoveK3sMember { .. }
         | Change::HandOver { .. }
         | Change::ForgetNode { .. }
+        | Change::MaintainStore { .. }
         | Change::HandOverK3s { .. } => matches!(
             read,
             Read::Cluster { .. }

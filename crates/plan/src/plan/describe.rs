@@ -48,6 +48,7 @@ pub fn describe(change: &Change) -> String {
         Change::MakeK3sAuthorities { path, .. } => format!("make new CAs in {path}"),
         Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),
         Change::DeleteK3sSnapshot { name, .. } => format!("delete the local snapshot {name}"),
+        Change::MaintainStore { .. } => "free space in the store".to_owned(),
         Change::Lock { path, .. } => format!("take the lock {path}"),
         Change::Unlock { path, .. } => format!("give the lock {path} back"),
     }

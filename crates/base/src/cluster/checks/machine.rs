@@ -8,6 +8,7 @@ use super::limits::{
 use super::scene::{HostSeen, Scene};
 use super::text::size;
 use crate::cluster::layout::{Distribution, Role};
+use crate::cluster::rolling::skew::Version;
 use crate::protocol::Facts;
 
 /// Machines that binaries are made for.
@@ -108,7 +109,11 @@ fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Findi
             ))
         });
     }
-    if found.version == 1 {
+    // A new host gets the cluster's version. The warning comes one minor version before it matters.
+    let newest = || scene.hosts.iter().filter_map(|host| host.k3s_version).max();
+    let version = host.k3s_version.or_else(newest);
+    let is_far_off = version.is_some() && version < Version::parse("1.34.0");
+    if found.version == 1 && !is_far_off {
         let message =
             "it has control groups v1, with which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).action(
@@ -290,5 +295,18 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].message, "port 2379 is taken by nginx (pid 8)");
         assert!(found[0].stops(true), "a taken port cannot be forced");
+    }
+
+    #[test]
+    fn cgroup_v1_is_a_warning_only_near_the_version_that_refuses_it() {
+        let severity = |version: &str| {
+            let v1 = Some(Cgroups { version: 1, memory: true });
+            let k3s_version = Version::parse(version);
+            let host = HostSeen { k3s_version, ..with(|facts| facts.cgroups = v1) };
+            let scene = Scene { distribution: Distribution::K3s, ..Scene::default() };
+            control_groups(&scene, &host, host.facts.as_ref().unwrap()).unwrap().severity
+        };
+        assert_eq!(severity("v1.21.3+k3s1"), Severity::Good);
+        assert_eq!(["v1.34.1+k3s1", "unknown"].map(severity), [Severity::Warning; 2]);
     }
 }

@@ -3,7 +3,9 @@
 use super::finding::{Check, Finding};
 use super::scene::{HostSeen, Scene};
 use super::symptoms::{STOPPING, Symptoms, because};
-use crate::cluster::layout::Role;
+use crate::cluster::k3s::diagnose::diagnose;
+use crate::cluster::k3s::log::failure_message;
+use crate::cluster::layout::{Distribution, Role};
 
 /// One finding for each host that can be reached and shall have a node.
 pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
@@ -45,18 +47,27 @@ pub(super) fn stopped(host: &HostSeen, symptoms: &Symptoms<'_>) -> (&'static str
         ("absent", "it has no service of a node")
     };
     let cause = symptoms.of(&host.name, STOPPING);
-    let said = last_line(host).map_or_else(String::new, |line| format!("; its last words: {line}"));
-    (value, format!("{what}{}{said}", because(cause.as_deref())))
+    let logged = if host.logs_full_store() {
+        "; its log says that the store has reached its quota".to_owned()
+    } else {
+        last_failure(host).map_or_else(String::new, |line| format!("; it last failed with: {line}"))
+    };
+    (value, format!("{what}{}{logged}", because(cause.as_deref())))
 }
 
-/// The last line of the service's log that says something.
-fn last_line(host: &HostSeen) -> Option<&str> {
-    let lines = host.last_words.as_deref()?.lines().rev();
-    lines.map(str::trim).find(|line| !line.is_empty())
+fn last_failure(host: &HostSeen) -> Option<&str> {
+    failure_message(host.last_words.as_deref()?)
 }
 
-/// Where its log is, and what starts it.
+/// Where its log is, and what starts it; or the remedy, if the log names a known cause.
 pub(super) fn look_and_mend(scene: &Scene, host: &HostSeen) -> String {
+    if host.logs_full_store() {
+        return super::store::defrag_action(scene);
+    }
+    let is_k3s_down = scene.distribution == Distribution::K3s && host.view.is_none();
+    if let Some(known) = last_failure(host).filter(|_| is_k3s_down).and_then(diagnose) {
+        return format!("{}: {}", known.cause, known.remedy);
+    }
     let up = scene.command("up");
     if host.is_lab() || host.service_name.is_empty() {
         return format!("mend it: {up}");
@@ -119,7 +130,7 @@ mod tests {
         }
         let silent = HostSeen {
             service: service(|facts| facts.failed = true),
-            last_words: Some("one\nerror: cannot bind\n\n".to_owned()),
+            last_words: Some("one\nerror: cannot bind\nstopping\n".to_owned()),
             ..host()
         };
         let taken = Finding::bad(Check::Ports, "", "port 2380 is taken by nginx").on("s1");
@@ -127,7 +138,7 @@ mod tests {
         let found = found(silent, &[taken, elsewhere]).remove(0);
         assert_eq!(
             found.message,
-            "its service failed; likely because port 2380 is taken by nginx; its last words: error: \
+            "its service failed; likely because port 2380 is taken by nginx; it last failed with: error: \
              cannot bind"
         );
         assert_eq!(

@@ -1,8 +1,11 @@
 //! What was seen: the input of all checks. Plain values; what was not measured is `None` or empty.
 
 use super::counters::Counters;
+use crate::cluster::k3s::log::is_store_full;
 use crate::cluster::layout::{Distribution, Role};
+use crate::cluster::rolling::skew::Version;
 use crate::cluster::safety::SafetyFinding;
+use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::{CertificateView, ClusterView, DiskView};
 use crate::protocol::{DiskSpeed, Facts, Reached, ServiceFacts, Vitals};
 
@@ -83,11 +86,28 @@ pub struct HostSeen {
     pub counters: Option<Counters>,
     /// Certificates on its disk.
     pub certificates: Vec<CertificateView>,
+    /// The newest snapshots of a K3s server. The built-in node reports its own in `view`.
+    pub snapshots: Option<SnapshotStanding>,
+    /// The version of its K3s binary, if a check depends on it.
+    pub k3s_version: Option<Version>,
 }
 
 impl HostSeen {
     pub(super) fn is_server(&self) -> bool {
         self.role == Some(Role::Server)
+    }
+
+    /// Returns whether its server runs without answering, and its log blames a full store.
+    pub(super) fn logs_full_store(&self) -> bool {
+        self.is_server()
+            && self.is_running()
+            && self.view.is_none()
+            && self.last_words.as_deref().is_some_and(is_store_full)
+    }
+
+    /// Returns whether its service runs, or is being started or restarted.
+    pub(super) fn is_running(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.active || service.starting)
     }
 
     /// A host of a lab, where machines are not what they would be.

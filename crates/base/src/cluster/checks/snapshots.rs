@@ -4,26 +4,39 @@ use super::finding::{Check, Finding};
 use super::scene::Scene;
 use super::store::best_view;
 use super::text::time;
+use crate::cluster::snapshots::SnapshotStanding;
 
-/// What the servers told of their snapshots. K3s's tell nothing.
+/// Judges the built-in servers by their own reports, and K3s servers by what was found on them.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
-    let told = best_view(scene).into_iter().flat_map(|view| &view.snapshots);
-    told.flat_map(|standing| {
-        let age = standing.last_unix_s.map(|taken| time(scene.now_unix_s.saturating_sub(taken)));
-        let value = age.unwrap_or_else(|| "none".to_owned());
-        let bad = |warning: String| {
-            let message = warning.trim_start_matches(&format!("{}: ", standing.node)).to_owned();
-            Finding::bad(Check::Snapshots, value.clone(), message)
-                .action(scene.command("snapshot save --all"))
-                .on(&standing.node)
-        };
-        let mut findings: Vec<Finding> = standing.warnings().into_iter().map(bad).collect();
-        if findings.is_empty() {
-            findings.push(Finding::good(Check::Snapshots, value).on(&standing.node));
-        }
-        findings
-    })
-    .collect()
+    let reported = best_view(scene).into_iter().flat_map(|view| &view.snapshots);
+    let found = scene.servers().filter_map(|host| host.snapshots.as_ref());
+    reported.chain(found).flat_map(|standing| judge(scene, standing)).collect()
+}
+
+fn judge(scene: &Scene, standing: &SnapshotStanding) -> Vec<Finding> {
+    let age = |taken: u64| time(scene.now_unix_s.saturating_sub(taken));
+    let local = standing.last_unix_s.map_or_else(|| "none".to_owned(), age);
+    let value = match standing.uploaded_unix_s {
+        Some(uploaded) => format!("{local}, in S3 {}", age(uploaded)),
+        None => local,
+    };
+    let bad = |warning: String| {
+        let message = warning.trim_start_matches(&format!("{}: ", standing.node)).to_owned();
+        Finding::bad(Check::Snapshots, value.clone(), message)
+            .action(scene.command("snapshot save --all"))
+    };
+    // That S3 cannot be listed does not prove that a snapshot is missing there.
+    let certain = SnapshotStanding { s3_error: None, ..standing.clone() };
+    let mut findings: Vec<Finding> = certain.warnings().into_iter().map(bad).collect();
+    if let Some(why) = &standing.s3_error {
+        let message = format!("the snapshots in S3 cannot be listed: {why}");
+        let found = Finding::warning(Check::Snapshots, value.clone(), message);
+        findings.push(found.action("check the server's S3 settings, and its way to the endpoint"));
+    }
+    if findings.is_empty() {
+        findings.push(Finding::good(Check::Snapshots, value));
+    }
+    findings.into_iter().map(|found| found.on(&standing.node)).collect()
 }
 
 #[cfg(test)]
@@ -31,7 +44,6 @@ mod tests {
     use super::*;
     use crate::cluster::checks::{HostSeen, Severity};
     use crate::cluster::layout::Role;
-    use crate::cluster::snapshots::SnapshotStanding;
     use crate::cluster::view::ClusterView;
 
     #[test]

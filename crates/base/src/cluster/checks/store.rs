@@ -24,7 +24,7 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
         }
     }
     findings.extend(alarms(scene));
-    findings.extend(scene.servers().filter_map(quota));
+    findings.extend(scene.servers().filter_map(|host| quota(scene, host)));
     findings
 }
 
@@ -40,7 +40,21 @@ fn silence(scene: &Scene) -> Finding {
         return Finding::unknown(Check::Quorum, why).action(scene.command("up"));
     }
     let message = "no server answers: nothing can be read or written";
-    Finding::bad(Check::Quorum, "none", message).action(scene.command("up"))
+    let action = if scene.servers().any(HostSeen::logs_full_store) {
+        defrag_action(scene)
+    } else if scene.servers().filter(|host| host.is_running()).count() * 2 > scene.servers().count()
+    {
+        "most servers run or are restarting: look again in a minute, and at each server's finding"
+            .to_owned()
+    } else {
+        scene.command("up")
+    };
+    Finding::bad(Check::Quorum, "none", message).action(action)
+}
+
+/// Returns the action against a full store.
+pub(super) fn defrag_action(scene: &Scene) -> String {
+    format!("compact, defragment and clear the alarm: {}", scene.command("defrag"))
 }
 
 fn voters(scene: &Scene, view: &ClusterView) -> Finding {
@@ -102,7 +116,10 @@ fn down(
     let (cause, action) = match host {
         None => (
             "its host is not in the inventory".to_owned(),
-            format!("add its host to the inventory, or `etcdctl member remove {}`", member.id),
+            format!(
+                "add its host to the inventory, or `etcdctl member remove {}`",
+                member.hex_id().unwrap_or("ID")
+            ),
         ),
         Some(host @ HostSeen { lost: Some(why), .. }) => {
             (format!("its host cannot be reached: {why}"), super::reach(scene, host))
@@ -134,7 +151,7 @@ fn learner(
     let action = format!(
         "let its server come up: {}; or take it out, so that others can join: `etcdctl member remove {}`",
         scene.command("up"),
-        member.id
+        member.hex_id().unwrap_or("ID")
     );
     if !member.healthy {
         let message = format!("its member {name} is a learner that does not answer: it is stuck");
@@ -189,21 +206,24 @@ fn alarms(scene: &Scene) -> Vec<Finding> {
             });
             let message = format!("{}{}", found.message, evidence.unwrap_or_default());
             let found = Finding { message, ..found };
-            return found.action(
-                "delete what is not needed, then `etcdctl compact REVISION`, `etcdctl defrag` and \
-                 `etcdctl alarm disarm`; or raise `etcd-arg: [quota-backend-bytes=…]` on all servers",
-            );
+            return found.action(defrag_action(scene));
         }
         found.action("replace the member that is named: its data differs from the others'")
     };
-    let found: Vec<Finding> = alarms.iter().map(finding).collect();
+    let mut found: Vec<Finding> = alarms.iter().map(finding).collect();
+    // A K3s that keeps crashing reports no alarms, but its log has the error.
+    if best_view(scene).is_none() && scene.servers().any(HostSeen::logs_full_store) {
+        let message = "the store has reached its quota and refuses all writes (`database space \
+                       exceeded` in the servers' logs)";
+        found.push(Finding::bad(Check::Alarms, "NOSPACE", message).action(defrag_action(scene)));
+    }
     if found.is_empty() && best_view(scene).is_some() {
         return vec![Finding::good(Check::Alarms, "none")];
     }
     found
 }
 
-fn quota(host: &HostSeen) -> Option<Finding> {
+fn quota(scene: &Scene, host: &HostSeen) -> Option<Finding> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
     let share = percent(counters.store_bytes, counters.quota_bytes);
     let value = format!("{share}% of {}", size(counters.quota_bytes));
@@ -218,8 +238,10 @@ fn quota(host: &HostSeen) -> Option<Finding> {
         size(counters.quota_bytes)
     );
     let found = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
-    let action = "`etcdctl compact REVISION` and `etcdctl defrag`, one member after another; or raise \
-                  `etcd-arg: [quota-backend-bytes=…]` on all servers";
+    let action = format!(
+        "{}; or raise `etcd-arg: [quota-backend-bytes=…]` on all servers",
+        scene.command("defrag")
+    );
     Some(found.action(action).on(&host.name))
 }
 

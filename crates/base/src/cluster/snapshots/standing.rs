@@ -24,6 +24,8 @@ pub struct SnapshotStanding {
     pub problem: Option<String>,
     /// Why S3 does not have one that it should have.
     pub not_in_s3: Option<String>,
+    /// Why it is unknown what S3 has.
+    pub s3_error: Option<String>,
 }
 
 impl SnapshotStanding {
@@ -43,6 +45,9 @@ impl SnapshotStanding {
         }
         if let Some(problem) = self.problem.as_ref().filter(|_| self.problem != self.not_in_s3) {
             warnings.push(format!("{}: the last snapshot failed: {problem}", self.node));
+        }
+        if let Some(why) = &self.s3_error {
+            warnings.push(format!("{}: the snapshots in S3 cannot be listed: {why}", self.node));
         }
         warnings
     }

@@ -32,6 +32,7 @@ use crate::cluster::restore::LogEnd;
 
 pub(crate) use disk::disk;
 pub(crate) use installed::installed;
+pub(super) use store::tls_files as store_tls_files;
 
 /// How long one question to the API may take, in milliseconds; the process may be slow to start.
 const ASK_TIMEOUT_MS: u64 = 30_000;

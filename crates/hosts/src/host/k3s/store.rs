@@ -27,12 +27,15 @@ const BOOTSTRAP_END: &str = "/bootstrap0";
 /// The local member.
 const LOCAL: &str = "https://127.0.0.1:2379";
 
-fn client(data_dir: &str, endpoint: &str) -> Result<Client, String> {
+/// Returns the files of the client certificate that K3s's API server uses for etcd.
+pub(in crate::host) fn tls_files(data_dir: &str) -> TlsFiles {
     let dir = Path::new(data_dir).join("server/tls/etcd");
     let file = |name: &str| dir.join(name);
-    let files =
-        TlsFiles { ca: file("server-ca.crt"), cert: file("client.crt"), key: file("client.key") };
-    connect(&[endpoint.to_owned()], Some(&files)).map_err(|error| error.to_string())
+    TlsFiles { ca: file("server-ca.crt"), cert: file("client.crt"), key: file("client.key") }
+}
+
+fn client(data_dir: &str, endpoint: &str) -> Result<Client, String> {
+    connect(&[endpoint.to_owned()], Some(&tls_files(data_dir))).map_err(|error| error.to_string())
 }
 
 /// How each member is, by its `id`. Without certificates (a member that does not run yet) the port

@@ -52,6 +52,8 @@ pub(super) struct Member {
     pub(super) peer_urls: Vec<String>,
     pub(super) client_urls: Vec<String>,
     pub(super) is_learner: bool,
+    /// etcd's ID, when the source of the list has it.
+    number: Option<u64>,
 }
 
 /// How a member is.
@@ -131,6 +133,7 @@ fn member(entry: &Json, nodes: &[Json]) -> Member {
         peer_urls: texts("peerURLs"),
         client_urls: texts("clientURLs"),
         is_learner: entry.get("isLearner").and_then(Json::as_bool).unwrap_or(false),
+        number: entry.get("ID").and_then(Json::as_u64),
     }
 }
 
@@ -145,6 +148,7 @@ fn annotated(node: &Json) -> Option<Member> {
         peer_urls: vec![format!("https://{address}:2380")],
         client_urls: vec![format!("https://{address}:2379")],
         is_learner: condition(node, "EtcdIsVoter").is_some_and(|(status, _)| status == "False"),
+        number: None,
     })
 }
 
@@ -170,6 +174,7 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
     let highest = seen.health.values().map(|health| health.index).max().unwrap_or(0);
     let view = |member: &Member| {
         let health = seen.health.get(&member.id).cloned().unwrap_or_default();
+        let number = member.number.or(Some(health.id).filter(|id| *id != 0));
         MemberView {
             id: member.id.clone(),
             name: member.name.clone(),
@@ -180,6 +185,7 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
             lag: (health.index > 0).then(|| highest.saturating_sub(health.applied)),
             db_bytes: health.db_bytes,
             version: health.version,
+            etcd_id: number.map(|number| format!("{number:x}")),
         }
     };
     let ca_hash = seen.ca_hash.clone().unwrap_or_default();
@@ -442,6 +448,7 @@ mod tests {
         assert_eq!((view.leader_id.as_deref(), view.revision), (Some("s1-0123abcd"), 5));
         let member = &view.members[0];
         assert_eq!((member.id.as_str(), member.voter, member.healthy), ("s1-0123abcd", true, true));
+        assert_eq!(member.hex_id(), Some("7"));
         assert_eq!((member.lag, member.peer_urls.len()), (Some(1), 1));
         let node = &view.nodes[0];
         assert_eq!(node.roles, ["control-plane", "etcd"]);

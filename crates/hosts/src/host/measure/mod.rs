@@ -8,13 +8,20 @@ mod vitals;
 
 pub(crate) use doors::Doors;
 pub use node::certificates;
+pub(super) use node::metrics;
 
+use crate::cluster::k3s::log;
 use crate::host::serve::blocking;
+use crate::host::{Host, k3s, maintenance};
 use crate::protocol::error::HostResult;
 use crate::protocol::{Measure, Measured};
 
-/// Carries out one measurement; `doors` are the session's own listeners.
-pub(crate) async fn measure(what: Measure, doors: &Doors) -> HostResult<Measured> {
+/// The built-in node logs little, and its last lines have the cause of a failure.
+const BUILT_IN_LOG_LINES: u32 = 20;
+
+/// Carries out one measurement on `host`.
+pub(crate) async fn measure(what: Measure, host: &Host) -> HostResult<Measured> {
+    let doors = &host.doors;
     Ok(match what {
         Measure::Vitals => Measured::Vitals(blocking(|| Ok(vitals::read())).await?),
         Measure::DiskSpeed { directory, writes_max, timeout_ms } => {
@@ -34,6 +41,16 @@ pub(crate) async fn measure(what: Measure, doors: &Doors) -> HostResult<Measured
         Measure::Certificates { data_dir } => {
             Measured::Certificates(blocking(move || Ok(node::certificates(&data_dir))).await?)
         }
-        Measure::Metrics(source) => Measured::Metrics(node::metrics(&source).await?),
+        Measure::Metrics(source) => Measured::Metrics(metrics(&source).await?),
+        Measure::Store(endpoint) => Measured::Store(maintenance::status(&endpoint).await?),
+        Measure::K3sSnapshots(node) => {
+            let standing = k3s::snapshots::standing(host.lab_root.as_deref(), &node).await?;
+            Measured::Snapshots(standing.map(Box::new))
+        }
+        Measure::NodeLog { service, is_k3s } => {
+            let lines = if is_k3s { log::SEARCHED_LINES } else { BUILT_IN_LOG_LINES };
+            let text = host.manager.log(&service, lines).await?;
+            Measured::Log(log::relevant_lines(&text).join("\n"))
+        }
     })
 }

@@ -66,7 +66,7 @@ fn view(root: &Path, file: &Path) -> Option<CertificateView> {
 }
 
 /// The counters' text; `None` when nobody answers.
-pub(super) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>> {
+pub(in crate::host) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>> {
     match source {
         MetricsSource::Embedded { data_dir, authority } => {
             let asked = client::metrics(Path::new(data_dir), authority).await;

@@ -296,6 +296,7 @@ impl World {
             | Change::SaveK3sSnapshot { .. }
             | Change::DeleteK3sSnapshot { .. }
             | Change::ProbeK3sPods { .. }
+            | Change::MaintainStore { .. }
             | Change::RotateK3sToken { .. }
             | Change::MakeK3sAuthorities { .. }
             | Change::UnpackSnapshot { .. } => {}

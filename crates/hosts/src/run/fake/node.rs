@@ -50,6 +50,9 @@ pub(super) fn measured(what: &Measure) -> Measured {
         Measure::Probe { .. } => Measured::Probe(Reached::Yes { rtt_us: 100 }),
         Measure::Certificates { .. } => Measured::Certificates(Vec::new()),
         Measure::Metrics(_) => Measured::Metrics(None),
+        Measure::Store(_) => Measured::Store(crate::protocol::StoreStatus::default()),
+        Measure::K3sSnapshots(_) => Measured::Snapshots(None),
+        Measure::NodeLog { .. } => Measured::Log(String::new()),
     }
 }
 

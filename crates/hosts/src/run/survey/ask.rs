@@ -3,9 +3,13 @@
 use super::Depth;
 use crate::cluster::checks::{HostSeen, PortSeen, SpaceSeen};
 use crate::cluster::layout::Role;
+use crate::cluster::rolling::skew::Version;
+use crate::cluster::snapshots::SnapshotStanding;
 use crate::limits::{CLIENT_PORT, K3S_METRICS_PORT};
 use crate::modules::World;
-use crate::protocol::{Listener, Measure, MetricsSource, Observed, Read, ServiceFacts};
+use crate::protocol::{
+    CommandSpec, Listener, Measure, Measured, MetricsSource, Observed, Read, ServiceFacts,
+};
 use crate::run::address::Place;
 use crate::run::host::HostRun;
 
@@ -15,8 +19,8 @@ const STORE_BYTES_MIN: u64 = 128 * 1024 * 1024;
 /// What an agent's files need.
 const AGENT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
-/// How many lines of a service's log are looked at.
-const LOG_LINES: u32 = 20;
+/// How long K3s may take to print its version, in milliseconds.
+const VERSION_TIMEOUT_MS: u64 = 30_000;
 
 pub(super) fn vitals() -> Read {
     Read::Measure(Measure::Vitals)
@@ -26,9 +30,12 @@ pub(super) fn certificates(place: &Place) -> Measure {
     Measure::Certificates { data_dir: place.layout.data_dir.clone() }
 }
 
-pub(super) fn metrics(place: &Place) -> Measure {
+pub(super) fn metrics(place: &Place, host: &HostRun) -> Measure {
     if place.k3s.is_some() {
-        let authority = format!("127.0.0.1:{K3S_METRICS_PORT}");
+        // A lab host's loopback address is its node's address.
+        let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
+        let loopback = if is_lab { place.node_ip.as_str() } else { "127.0.0.1" };
+        let authority = format!("{loopback}:{K3S_METRICS_PORT}");
         return Measure::Metrics(MetricsSource::Plain { authority });
     }
     let address = &place.node_ip;
@@ -57,11 +64,17 @@ pub(super) fn questions(place: Option<&Place>, host: &HostRun, depth: Depth) -> 
     reads.push(service(place));
     reads.extend(targets(place).map(|path| Read::Space { path }));
     reads.extend([path(&layout.binary), path(&layout.unit_file)]);
+    // Only the check of cgroup v1 depends on the version.
+    let cgroups = host.facts().and_then(|facts| facts.cgroups);
+    if place.k3s.is_some() && cgroups.is_some_and(|cgroups| cgroups.version == 1) {
+        reads.push(version(place));
+    }
     if depth.node {
+        reads.extend(snapshots(place));
         reads.push(log(place));
         reads.push(Read::Measure(certificates(place)));
         if host.fleet.role == Some(Role::Server) {
-            reads.push(Read::Measure(metrics(place)));
+            reads.push(Read::Measure(metrics(place, host)));
         }
     }
     reads
@@ -76,7 +89,20 @@ fn service(place: &Place) -> Read {
 }
 
 fn log(place: &Place) -> Read {
-    Read::ServiceLog { name: place.layout.service.clone(), lines: LOG_LINES }
+    Read::Measure(Measure::NodeLog {
+        service: place.layout.service.clone(),
+        is_k3s: place.k3s.is_some(),
+    })
+}
+
+fn snapshots(place: &Place) -> Option<Read> {
+    let server = place.k3s.as_ref().filter(|node| node.is_server)?;
+    Some(Read::Measure(Measure::K3sSnapshots(server.clone())))
+}
+
+fn version(place: &Place) -> Read {
+    let argv = vec![place.layout.binary.clone(), "--version".to_owned()];
+    Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
 }
 
 /// Where something will be written: data, configuration, binary, unit.
@@ -92,8 +118,17 @@ pub(super) fn fill(seen: &mut HostSeen, place: &Place, host: &HostRun, world: &W
     let Some(Observed::Service(service)) = world.peek(&service(place)) else { return };
     seen.ports = Some(ports(place, service, world));
     seen.service = Some(service.clone());
-    if let Some(Observed::Text(text)) = world.peek(&log(place)) {
+    if let Some(Observed::Measured(Measured::Log(text))) = world.peek(&log(place)) {
         seen.last_words = Some(text.clone());
+    }
+    if let Some(Observed::Measured(Measured::Snapshots(Some(standing)))) =
+        snapshots(place).and_then(|read| world.peek(&read))
+    {
+        seen.snapshots = Some(SnapshotStanding { node: seen.name.clone(), ..*standing.clone() });
+    }
+    if let Some(Observed::Output(output)) = world.peek(&version(place)) {
+        let text = String::from_utf8_lossy(&output.stdout);
+        seen.k3s_version = text.split_whitespace().find_map(Version::parse);
     }
     let executor = host.facts().map(|facts| facts.executor_sha256.as_str());
     // A node that is there and runs is not written anew.

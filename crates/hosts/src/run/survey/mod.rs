@@ -171,7 +171,7 @@ impl Run<'_> {
         if let Some(Measured::Certificates(found)) = looked.measured(&ask::certificates(place)) {
             seen.certificates.clone_from(found);
         }
-        if let Some(Measured::Metrics(Some(text))) = looked.measured(&ask::metrics(place)) {
+        if let Some(Measured::Metrics(Some(text))) = looked.measured(&ask::metrics(place, host)) {
             seen.counters = Some(counters::parse(text));
         }
         seen

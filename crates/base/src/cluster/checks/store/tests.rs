@@ -98,7 +98,7 @@ fn a_member_that_is_down_is_told_with_its_cause() {
     scene.hosts[1].last_words = Some("error: no space left on device".to_owned());
     let (_, said) = message(&scene);
     assert!(
-        said.ends_with("its service failed; its last words: error: no space left on device"),
+        said.ends_with("its service failed; it last failed with: error: no space left on device"),
         "{said}"
     );
     scene.hosts[1].view = Some(view(members));
@@ -162,7 +162,7 @@ fn alarms_are_told_once_with_what_to_do() {
         alarms[0].message,
         "the alarm NOSPACE on member 1f stands: the store has 1 MiB of 1 MiB"
     );
-    assert!(alarms[0].action.as_ref().unwrap().contains("etcdctl alarm disarm"));
+    assert!(alarms[0].action.as_ref().unwrap().contains("k3sup-rs defrag"));
     let quiet =
         Scene { hosts: vec![HostSeen { view: Some(view(vec![])), ..server("s1") }], ..scene };
     assert_eq!(found(&quiet, Check::Alarms)[0].severity, Severity::Good);
@@ -180,7 +180,10 @@ fn a_store_near_its_quota_is_pointed_out_before_the_alarm() {
         let counters =
             Counters { store_bytes: used << 20, quota_bytes: 100 << 20, ..Counters::default() };
         let host = HostSeen { counters: Some(counters), ..server("s1") };
-        assert_eq!(quota(&host).unwrap().severity, expected, "{used}");
+        assert_eq!(quota(&Scene::default(), &host).unwrap().severity, expected, "{used}");
     }
-    assert!(quota(&HostSeen { counters: Some(Counters::default()), ..server("s1") }).is_none());
+    assert!(
+        quota(&Scene::default(), &HostSeen { counters: Some(Counters::default()), ..server("s1") })
+            .is_none()
+    );
 }

@@ -2,6 +2,7 @@
 
 mod command;
 mod s3;
+mod standing;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -18,6 +19,7 @@ use crate::protocol::error::HostResult;
 use crate::protocol::{CommandSpec, HostError, SavedSnapshot};
 use command::{Invocation, SupportedFlags};
 use s3::S3Settings;
+pub(crate) use standing::standing;
 
 /// How long one call of `k3s etcd-snapshot` may take, with its upload.
 const TIMEOUT_MS: u64 = 900_000;

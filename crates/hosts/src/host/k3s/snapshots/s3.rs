@@ -1,6 +1,7 @@
 //! The S3 settings of a K3s server, from its configuration or from the Secret that it names.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -9,6 +10,9 @@ use serde_json::{Value as Json, json};
 use crate::cluster::k3s::installed::Installed;
 use crate::cluster::layout::K3sNode;
 use crate::host::k3s::kubectl_with_input;
+use crate::node::config::S3Config;
+use crate::node::wire::Sent;
+use crate::secret::Secret;
 
 const CONFIG_SECRET: &str = "etcd-s3-config-secret";
 const ENDPOINT_CA: &str = "etcd-s3-endpoint-ca";
@@ -27,6 +31,30 @@ impl S3Settings {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Returns the same settings for our own S3 client.
+    pub(super) fn client_config(&self, timeout: Duration) -> S3Config {
+        let get = |name: &str| self.0.get(&format!("etcd-s3-{name}")).cloned();
+        let text = |name: &str| get(name).unwrap_or_default();
+        let is_on = |name: &str| matches!(text(name).to_lowercase().as_str(), "true" | "t" | "1");
+        let default = S3Config::default();
+        S3Config {
+            endpoint: get("endpoint").unwrap_or(default.endpoint),
+            endpoint_ca: text("endpoint-ca"),
+            skip_ssl_verify: is_on("skip-ssl-verify"),
+            insecure: is_on("insecure"),
+            access_key: text("access-key"),
+            secret_key: Sent(Secret::new(text("secret-key"))),
+            session_token: Sent(Secret::new(text("session-token"))),
+            bucket: text("bucket"),
+            bucket_lookup_type: get("bucket-lookup-type").unwrap_or(default.bucket_lookup_type),
+            region: get("region").unwrap_or(default.region),
+            folder: text("folder"),
+            retention: default.retention,
+            proxy: text("proxy"),
+            timeout,
+        }
     }
 
     /// Replaces a reference to a Secret with the Secret's content.

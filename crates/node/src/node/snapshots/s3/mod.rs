@@ -204,6 +204,23 @@ impl Bucket {
         self.limited("list snapshots", work).await
     }
 
+    /// Returns only the names of the snapshots, which takes no request for each of them.
+    ///
+    /// # Errors
+    /// S3 is unreachable, or refuses.
+    pub async fn names(&self) -> Result<Vec<SnapshotName>, S3Error> {
+        let work = async {
+            let folder = (!self.folder.is_empty()).then(|| Path::from(self.folder.as_str()));
+            let listed = self.store.list_with_delimiter(folder.as_ref()).await;
+            let objects = listed.map_err(|error| self.failed("list", &error))?.objects;
+            Ok(objects
+                .iter()
+                .filter_map(|one| SnapshotName::parse(one.location.filename()?))
+                .collect())
+        };
+        self.limited("list snapshots", work).await
+    }
+
     /// With what was noted when it was stored.
     async fn completed(&self, mut view: SnapshotView) -> SnapshotView {
         let note = async {

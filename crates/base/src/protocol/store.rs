@@ -1,0 +1,56 @@
+//! Maintenance of the etcd member that runs on a host: K3s's, or the built-in node's.
+
+use serde::{Deserialize, Serialize};
+
+/// How the executor reaches the member on its own host.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StoreEndpoint {
+    /// The node's data directory, which has the client certificate.
+    pub data_dir: String,
+    /// The member belongs to K3s, which keeps its certificates and metrics elsewhere.
+    pub is_k3s: bool,
+    /// The addresses at which it may listen, in the form that they have in a URL.
+    pub addresses: Vec<String>,
+    /// How long to retry while it is unavailable, in milliseconds. The etcd of a K3s that keeps
+    /// crashing is up only for moments.
+    pub retry_ms: u64,
+}
+
+/// One step of a member's maintenance. Each is idempotent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StoreMaintenance {
+    /// Drop the history before a revision, and wait until this member has freed its space.
+    Compact {
+        /// The oldest revision that stays readable.
+        revision: i64,
+    },
+    /// Rewrite this member's database without its free space, and wait until it serves again.
+    Defragment,
+    /// Clear the NOSPACE alarms of all members, and check that a write succeeds.
+    ClearAlarms,
+}
+
+/// The state of one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreStatus {
+    /// The member's ID.
+    pub id: u64,
+    /// It is the leader.
+    pub is_leader: bool,
+    /// It is a learner, which accepts no maintenance requests.
+    pub is_learner: bool,
+    /// The newest revision that it has applied.
+    pub revision: i64,
+    /// The size of its database, which counts against the quota.
+    pub size_bytes: u64,
+    /// The part of that size which is not free space.
+    pub in_use_bytes: u64,
+    /// Its quota, if it reports one.
+    pub quota_bytes: Option<u64>,
+    /// A member has raised the NOSPACE alarm.
+    pub is_full: bool,
+    /// A member has raised the CORRUPT alarm.
+    pub is_corrupt: bool,
+    /// The IDs and names of the voting members; empty on a learner.
+    pub voters: Vec<(u64, String)>,
+}

@@ -1,0 +1,159 @@
+//! How old the newest snapshot of a K3s server is, on its disk and in S3. K3s need not be running.
+
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use chrono::{DateTime, Local};
+
+use super::s3::S3Settings;
+use crate::cluster::k3s::installed::Installed;
+use crate::cluster::layout::K3sNode;
+use crate::cluster::snapshots::schedule::Schedule;
+use crate::cluster::snapshots::{SnapshotName, SnapshotStanding};
+use crate::error::chain;
+use crate::node::config::S3Config;
+use crate::node::snapshots::s3::Bucket;
+use crate::protocol::HostError;
+use crate::protocol::error::HostResult;
+
+/// K3s's default for `etcd-snapshot-schedule-cron` (`pkg/cli/cmds/server.go`).
+const DEFAULT_SCHEDULE: &str = "0 */12 * * *";
+
+/// How long a snapshot or its upload may be late before that is reported.
+const GRACE_S: u64 = 600;
+
+/// How long listing the bucket may take. Somebody is waiting for `status`.
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// To [`crate::protocol::Measure::K3sSnapshots`].
+pub(crate) async fn standing(
+    lab_root: Option<&Path>,
+    node: &K3sNode,
+) -> HostResult<Option<SnapshotStanding>> {
+    // K3s writes this file once, when the server becomes a member of etcd.
+    let name_file = Path::new(&node.data_dir).join("server/db/etcd/name");
+    let Ok(joined) = std::fs::metadata(name_file).and_then(|file| file.modified()) else {
+        return Ok(None);
+    };
+    let joined_s = joined.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let installed = super::settings(lab_root, node).await?;
+    let newest = newest_local(&super::directory(node, &installed))?;
+    let now_s = crate::host::files::unix_ms() / 1000;
+    let mut standing = local_standing(&installed, newest.as_ref(), joined_s, now_s);
+    standing.node.clone_from(&node.name);
+    if let Some(s3) = S3Settings::of(&installed) {
+        match list_bucket(s3, node, &installed).await {
+            Ok(uploaded) => add_uploads(&mut standing, &uploaded, now_s),
+            Err(why) => standing.s3_error = Some(why),
+        }
+    }
+    Ok(Some(standing))
+}
+
+fn newest_local(directory: &str) -> HostResult<Option<SnapshotName>> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        other => other.map_err(|error| HostError::io("list", directory, &error))?,
+    };
+    let files = entries.flatten().filter(|entry| entry.metadata().is_ok_and(|file| file.len() > 0));
+    let names = files.filter_map(|entry| SnapshotName::parse(entry.file_name().to_str()?));
+    Ok(names.max_by_key(|name| name.unix_s))
+}
+
+fn local_standing(
+    installed: &Installed,
+    newest: Option<&SnapshotName>,
+    joined_s: u64,
+    now_s: u64,
+) -> SnapshotStanding {
+    let text = installed.setting("etcd-snapshot-schedule-cron").unwrap_or(DEFAULT_SCHEDULE);
+    let schedule =
+        Schedule::parse(text).ok().filter(|_| !installed.is_on("etcd-disable-snapshots"));
+    let due_after = |unix_s: u64| {
+        let time = DateTime::from_timestamp(unix_s.try_into().ok()?, 0)?.with_timezone(&Local);
+        u64::try_from(schedule.as_ref()?.next(&time)?.timestamp()).ok()
+    };
+    let last_unix_s = newest.map(|name| name.unix_s);
+    let due = due_after(last_unix_s.unwrap_or(0).max(joined_s));
+    SnapshotStanding {
+        schedule: schedule.as_ref().map(Schedule::to_string).unwrap_or_default(),
+        last: newest.map(SnapshotName::to_string),
+        last_unix_s,
+        next_unix_s: due.filter(|due| *due > now_s).or_else(|| due_after(now_s)),
+        overdue: due.is_some_and(|due| now_s > due.saturating_add(GRACE_S)),
+        ..SnapshotStanding::default()
+    }
+}
+
+fn add_uploads(standing: &mut SnapshotStanding, uploaded: &[SnapshotName], now_s: u64) {
+    let own = uploaded.iter().filter(|name| name.is_of_node(&standing.node));
+    standing.uploaded_unix_s = own.map(|name| name.unix_s).max();
+    // K3s prunes S3 across all servers, so a newer snapshot of another server is as good.
+    let is_missing = |last: u64| {
+        now_s > last.saturating_add(GRACE_S) && uploaded.iter().all(|name| name.unix_s < last)
+    };
+    standing.not_in_s3 = standing
+        .last_unix_s
+        .is_some_and(is_missing)
+        .then(|| "K3s has not uploaded it; its log has the reason".to_owned());
+}
+
+async fn list_bucket(
+    s3: S3Settings,
+    node: &K3sNode,
+    installed: &Installed,
+) -> Result<Vec<SnapshotName>, String> {
+    let config = s3.resolve(node).await?.client_config(LIST_TIMEOUT);
+    // The service may have a proxy in its environment, which this process lacks.
+    let variable = if config.insecure { "HTTP_PROXY=" } else { "HTTPS_PROXY=" };
+    let proxy = installed.environment.1.lines().find_map(|line| {
+        let (name, value) =
+            line.trim().trim_start_matches("export ").split_at_checked(variable.len())?;
+        name.eq_ignore_ascii_case(variable).then(|| value.trim_matches(['"', '\'']).to_owned())
+    });
+    let proxied = proxy.filter(|_| config.proxy.is_empty());
+    let proxied = proxied.map(|proxy| S3Config { proxy, ..config.clone() });
+    let attempts = [config].into_iter().chain(proxied);
+    let attempts =
+        attempts.map(|config| Box::pin(async move { Bucket::open(&config)?.names().await }));
+    let listed = futures::future::select_ok(attempts).await;
+    listed.map(|(names, _)| names).map_err(|error| chain(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3600;
+    const NOW: u64 = 500_000 * HOUR;
+
+    fn standing(setting: (&str, &str), age_s: Option<u64>, member_for_s: u64) -> SnapshotStanding {
+        let settings = [(setting.0.to_owned(), vec![setting.1.to_owned()])].into();
+        let newest = age_s.map(|age| SnapshotName::new("etcd-snapshot", "s1", NOW - age, false));
+        let installed = Installed { settings, ..Installed::default() };
+        let found = local_standing(&installed, newest.as_ref(), NOW - member_for_s, NOW);
+        SnapshotStanding { node: "s1".to_owned(), ..found }
+    }
+
+    #[test]
+    fn a_snapshot_is_overdue_only_if_the_schedule_asked_for_one() {
+        let hourly = ("etcd-snapshot-schedule-cron", "@every 1h");
+        assert!(!standing(hourly, Some(HOUR + 60), 9 * HOUR).overdue);
+        assert!(standing(hourly, Some(2 * HOUR), 9 * HOUR).overdue);
+        assert!(standing(hourly, None, 9 * HOUR).overdue);
+        assert!(!standing(hourly, None, 60).overdue, "the server has just joined");
+        assert!(!standing(("etcd-disable-snapshots", "true"), None, 99 * HOUR).overdue);
+    }
+
+    #[test]
+    fn an_upload_is_missing_only_if_s3_has_nothing_as_new() {
+        let with = |node: &str, age_s: u64| {
+            let mut found = standing(("debug", "true"), Some(HOUR), 9 * HOUR);
+            add_uploads(&mut found, &[SnapshotName::new("x", node, NOW - age_s, false)], NOW);
+            (found.uploaded_unix_s.map(|time| NOW - time), found.not_in_s3.is_some())
+        };
+        assert_eq!(with("s1", HOUR), (Some(HOUR), false));
+        assert_eq!(with("s1", 5 * HOUR), (Some(5 * HOUR), true));
+        assert_eq!(with("s2", 60), (None, false));
+    }
+}

@@ -1,0 +1,175 @@
+//! Compacts and defragments the host's etcd member, with the host's own certificates.
+
+use std::error::Error as _;
+use std::time::{Duration, Instant};
+
+use tonic::{Code, Status};
+
+use super::measure::metrics;
+use crate::cluster::checks::counters;
+use crate::limits::{CLIENT_PORT, K3S_METRICS_PORT};
+use crate::protocol::error::HostResult;
+use crate::protocol::{HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus};
+use crate::rpc::client::{Client, connect};
+use crate::rpc::pb::etcdserverpb as pb;
+use pb::alarm_request::AlarmAction;
+
+/// The pause between attempts: short, so that no moment is missed in which etcd is up.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long one attempt at a quick request may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long one attempt at compacting or defragmenting may take.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// The lifetime of the lease that tests whether writes succeed.
+const PROBE_LEASE_S: i64 = 5;
+
+/// To [`crate::protocol::Measure::Store`].
+pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> {
+    let ask = |mut client: Client| async move {
+        let answer = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();
+        let mut voters = Vec::new();
+        if !answer.is_learner {
+            let request = pb::MemberListRequest { linearizable: false };
+            let members = client.cluster.member_list(request).await?.into_inner().members;
+            let voting = members.into_iter().filter(|member| !member.is_learner);
+            voters.extend(voting.map(|member| (member.id, member.name)));
+        }
+        Ok((answer, voters))
+    };
+    let (answer, voters) = retry(endpoint, "read etcd's status", REQUEST_TIMEOUT, ask).await?;
+    let bytes = |number: i64| u64::try_from(number).unwrap_or(0);
+    let has_alarm = |name: &str| answer.errors.iter().any(|error| error.contains(name));
+    let header = answer.header.unwrap_or_default();
+    Ok(StoreStatus {
+        id: header.member_id,
+        is_leader: answer.leader == header.member_id,
+        is_learner: answer.is_learner,
+        revision: header.revision,
+        size_bytes: bytes(answer.db_size),
+        in_use_bytes: bytes(answer.db_size_in_use),
+        quota_bytes: match bytes(answer.db_size_quota) {
+            0 => quota_from_metrics(endpoint).await,
+            quota => Some(quota),
+        },
+        is_full: has_alarm("NOSPACE"),
+        is_corrupt: has_alarm("CORRUPT"),
+        voters,
+    })
+}
+
+/// Returns the quota of an etcd before 3.6, whose status lacks it.
+async fn quota_from_metrics(endpoint: &StoreEndpoint) -> Option<u64> {
+    for address in endpoint.addresses.iter().filter(|_| endpoint.is_k3s) {
+        let source = MetricsSource::Plain { authority: format!("{address}:{K3S_METRICS_PORT}") };
+        if let Ok(Some(text)) = metrics(&source).await {
+            return Some(counters::parse(&text).quota_bytes).filter(|quota| *quota > 0);
+        }
+    }
+    None
+}
+
+/// Makes [`crate::protocol::Change::MaintainStore`].
+pub(crate) async fn maintain(endpoint: &StoreEndpoint, step: StoreMaintenance) -> HostResult<()> {
+    match step {
+        StoreMaintenance::Compact { revision } => {
+            retry(endpoint, "compact", REWRITE_TIMEOUT, |client| compact(client, revision)).await
+        }
+        StoreMaintenance::Defragment => {
+            retry(endpoint, "defragment", REWRITE_TIMEOUT, defragment).await?;
+            retry(endpoint, "read after defragmenting", REQUEST_TIMEOUT, read_with_quorum).await
+        }
+        StoreMaintenance::ClearAlarms => {
+            retry(endpoint, "clear the alarm", REQUEST_TIMEOUT, clear_alarms).await?;
+            retry(endpoint, "write after clearing the alarm", REQUEST_TIMEOUT, probe_write).await
+        }
+    }
+}
+
+async fn compact(mut client: Client, revision: i64) -> Result<(), Status> {
+    match client.kv.compact(pb::CompactionRequest { revision, physical: true }).await {
+        // etcd gives this answer, too, only when the member has finished the earlier compaction
+        // (`updateCompactRev` in `mvcc/kvstore.go`).
+        Err(status) if status.message().contains("has been compacted") => Ok(()),
+        other => other.map(drop),
+    }
+}
+
+async fn defragment(mut client: Client) -> Result<(), Status> {
+    client.maintenance.defragment(pb::DefragmentRequest {}).await.map(drop)
+}
+
+/// A linearizable read succeeds only on a member that has a quorum and has caught up.
+async fn read_with_quorum(mut client: Client) -> Result<(), Status> {
+    let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };
+    client.kv.range(request).await.map(drop)
+}
+
+async fn clear_alarms(mut client: Client) -> Result<(), Status> {
+    let request = |action: AlarmAction, member_id| pb::AlarmRequest {
+        action: action.into(),
+        member_id,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    let raised = client.maintenance.alarm(request(AlarmAction::Get, 0)).await?.into_inner();
+    for alarm in raised.alarms {
+        client.maintenance.alarm(request(AlarmAction::Deactivate, alarm.member_id)).await?;
+    }
+    Ok(())
+}
+
+/// Granting a lease is subject to the quota, but changes no key.
+async fn probe_write(mut client: Client) -> Result<(), Status> {
+    let request = pb::LeaseGrantRequest { ttl: PROBE_LEASE_S, id: 0 };
+    let id = client.lease.lease_grant(request).await?.into_inner().id;
+    // The lease expires by itself if this fails.
+    let _ = client.lease.lease_revoke(pb::LeaseRevokeRequest { id }).await;
+    Ok(())
+}
+
+/// Repeats `attempt` while the member is unavailable, for as long as `endpoint` allows.
+async fn retry<T, F>(
+    endpoint: &StoreEndpoint,
+    what: &str,
+    limit: Duration,
+    attempt: impl Fn(Client) -> F,
+) -> HostResult<T>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let failed = |why: &str| HostError::other(format!("cannot {what}: {why}"));
+    let files = if endpoint.is_k3s {
+        super::k3s::store_tls_files(&endpoint.data_dir)
+    } else {
+        super::cluster::tls_files(&endpoint.data_dir)
+    };
+    let url = |address: &String| format!("https://{address}:{CLIENT_PORT}");
+    let urls: Vec<String> = endpoint.addresses.iter().map(url).collect();
+    let started_at = Instant::now();
+    loop {
+        let client = connect(&urls, Some(&files)).map_err(|error| failed(&error.to_string()))?;
+        let answer = tokio::time::timeout(limit, attempt(client)).await;
+        let status = match answer {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(status)) => status,
+            Err(_) => Status::deadline_exceeded("etcd does not answer in time"),
+        };
+        if !is_transient(&status)
+            || started_at.elapsed().as_millis() >= u128::from(endpoint.retry_ms)
+        {
+            return Err(failed(status.message()));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Returns whether the connection failed or etcd was unavailable, as opposed to refusing.
+fn is_transient(status: &Status) -> bool {
+    // Only an error of the transport has a source. A member that shuts down may cancel a request
+    // with the code `Unknown`.
+    status.source().is_some()
+        || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+        || status.message().contains("context ")
+}

@@ -1,0 +1,149 @@
+//! The conditions under which `defrag` goes on, and its advice when it cannot. Pure.
+
+use crate::cli::output::bytes;
+use crate::cluster::layout::Distribution;
+use crate::error::{ExitCode, Failure};
+use crate::protocol::StoreStatus;
+
+/// The free space that must remain next to the new database, for the write-ahead log: two segments.
+const RESERVE_BYTES: u64 = 128 * 1024 * 1024;
+
+/// A store that still uses this share of its quota is about to be full again.
+const NEARLY_FULL_PERCENT: u64 = 80;
+
+/// A store that still uses this share counts as full: etcd refuses the write that would exceed the
+/// quota, so a full store can be just below it.
+const FULL_PERCENT: u64 = 98;
+
+/// Checks the members that answer before anything is changed; returns warnings. `problems` explains
+/// the servers that do not answer.
+pub(super) fn preconditions(
+    members: &[&StoreStatus],
+    problems: &[String],
+    force: bool,
+) -> Result<Vec<String>, Failure> {
+    if members.iter().any(|member| member.is_corrupt) {
+        return Err(Failure::new(ExitCode::Refused, "the store has a CORRUPT alarm")
+            .hint("`k3sup-rs status` names the member; `k3sup-rs replace` it first"));
+    }
+    let voters = members.first().map(|member| member.voters.as_slice()).unwrap_or_default();
+    if members.iter().any(|member| voters.iter().all(|(id, _)| *id != member.id)) {
+        return Err(Failure::new(ExitCode::Refused, "the servers belong to different clusters")
+            .hint("`k3sup-rs doctor` shows which ones"));
+    }
+    let absent = voters.iter().filter(|(id, _)| members.iter().all(|member| member.id != *id));
+    let absent: Vec<&str> = absent.map(|(_, name)| name.as_str()).collect();
+    if absent.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names = absent.join(", ");
+    let refusal = |why: &str| {
+        let message = format!("{why}: no answer from {names}\n{}", problems.join("\n"));
+        Failure::new(ExitCode::Refused, message.trim_end())
+    };
+    if absent.len() * 2 >= voters.len() {
+        return Err(refusal("compacting needs a quorum").hint("start the servers that are down"));
+    }
+    // A full store refuses writes anyway, so there is no availability left to protect.
+    if !force && !members.iter().any(|member| member.is_full) {
+        return Err(refusal("a member does not serve while it is defragmented, and one is down")
+            .hint("bring it back first with `k3sup-rs up`, or give --force"));
+    }
+    Ok(vec![format!("not defragmented: {names}; run this again when all members are up")])
+}
+
+/// Checks that the new database fits next to the old one.
+pub(super) fn room(server: &str, status: &StoreStatus, free_bytes: u64) -> Result<(), Failure> {
+    let needed = status.in_use_bytes.saturating_add(RESERVE_BYTES);
+    if free_bytes >= needed {
+        return Ok(());
+    }
+    let (needed, free) = (bytes(needed), bytes(free_bytes));
+    let message =
+        format!("{server}: defragmenting needs {needed} of free disk space, it has {free}");
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("no member was defragmented; free some space, for example old snapshots, and run this again"))
+}
+
+/// Judges a defragmented member: an error if it is still full, a warning if it nearly is.
+pub(super) fn quota(
+    server: &str,
+    status: &StoreStatus,
+    distribution: Distribution,
+) -> Result<Option<String>, Failure> {
+    let Some(quota) = status.quota_bytes else { return Ok(None) };
+    let reaches =
+        |percent: u64| status.in_use_bytes.saturating_mul(100) >= quota.saturating_mul(percent);
+    let (size, quota) = (bytes(status.in_use_bytes), bytes(quota));
+    let message = format!("{server}: the live data alone takes {size} of the quota of {quota}");
+    if reaches(FULL_PERCENT) && status.is_full {
+        return Err(with_advice(Failure::new(ExitCode::Error, message), distribution));
+    }
+    Ok(reaches(NEARLY_FULL_PERCENT).then(|| format!("{message}: delete data or raise the quota")))
+}
+
+/// Adds the advice for a full store to the failure of the write that follows clearing the alarm.
+pub(super) fn explain_failed_write(failure: Failure, distribution: Distribution) -> Failure {
+    if !failure.message.contains("database space exceeded") {
+        return failure;
+    }
+    with_advice(Failure::new(ExitCode::Error, failure.message), distribution)
+        .hint("`k3sup-rs doctor` shows whether a member's disk is full instead")
+}
+
+fn with_advice(failure: Failure, distribution: Distribution) -> Failure {
+    let raise = match distribution {
+        Distribution::Embedded => {
+            "raise the quota: set `etcd-arg: [quota-backend-bytes=BYTES]` in the servers' `config`, \
+             and run `k3sup-rs up`"
+        }
+        // `up` restarts one server at a time and waits until it is ready, which none can become.
+        Distribution::K3s => {
+            "raise the quota: add `etcd-arg+: [quota-backend-bytes=BYTES]` in a file in config.yaml.d \
+             on every server, and restart K3s on all of them (K3s 1.21 has no such setting)"
+        }
+    };
+    failure
+        .hint(raise)
+        .hint("or delete keys, which a full store still allows")
+        .hint("then run this again; docs/operations/defrag.md has the steps")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64, is_full: bool) -> StoreStatus {
+        let voters = (1..=3).map(|id| (id, format!("s{id}"))).collect();
+        StoreStatus { id, is_full, voters, ..StoreStatus::default() }
+    }
+
+    fn code(members: &[StoreStatus], force: bool) -> Result<usize, ExitCode> {
+        let members: Vec<&StoreStatus> = members.iter().collect();
+        let checked = preconditions(&members, &[], force);
+        checked.map(|warnings| warnings.len()).map_err(|failure| failure.code)
+    }
+
+    #[test]
+    fn a_missing_member_stops_it_unless_the_store_is_full() {
+        assert_eq!(code(&[1, 2, 3].map(|id| member(id, false)), false), Ok(0));
+        let two = [1, 2].map(|id| member(id, false));
+        assert_eq!((code(&two, false), code(&two, true)), (Err(ExitCode::Refused), Ok(1)));
+        assert_eq!(code(&[1, 2].map(|id| member(id, true)), false), Ok(1));
+        assert_eq!(code(&[member(1, true)], true), Err(ExitCode::Refused), "no quorum");
+    }
+
+    #[test]
+    fn a_corrupt_or_split_store_is_left_alone() {
+        let corrupt = [1, 2, 3].map(|id| StoreStatus { is_corrupt: true, ..member(id, true) });
+        assert_eq!(code(&corrupt, true), Err(ExitCode::Refused));
+        assert_eq!(code(&[1, 2, 9].map(|id| member(id, true)), true), Err(ExitCode::Refused));
+    }
+
+    #[test]
+    fn the_new_database_must_fit_on_the_disk() {
+        let status = StoreStatus { size_bytes: 1 << 31, in_use_bytes: 1 << 28, ..member(1, true) };
+        assert!(room("s1", &status, 1 << 29).is_ok());
+        assert_eq!(room("s1", &status, 1 << 28).unwrap_err().code, ExitCode::Refused);
+    }
+}

@@ -1,0 +1,116 @@
+//! Explains why no server answers: a full store, a crash, a restart, or stopped services.
+
+use futures::future::join_all;
+
+use crate::cli::server_session::ServerSession;
+use crate::cluster::k3s::log::{failure_message, is_store_full};
+use crate::error::Failure;
+use crate::inventory::{Host, Inventory};
+use crate::protocol::{Measure, Measured};
+use crate::run::reach::Reach;
+
+/// The state of a server whose node does not answer.
+#[derive(Debug, PartialEq, Eq)]
+enum ServerState {
+    Stopped,
+    /// The service runs or starts, and has logged no failure.
+    Starting,
+    /// The service is restarted after it failed with this message.
+    Restarting(String),
+    StoreFull,
+}
+
+/// Adds the state of each reached server's service, and advice, to the error that none answers.
+/// `flags` names the inventory in suggested commands.
+pub(super) async fn explain(
+    silence: Failure,
+    inventory: &Inventory,
+    reach: &Reach,
+    flags: &str,
+) -> Failure {
+    // A second attempt at the other hosts would double a timeout, or repeat a refused password.
+    let was_reached = |host: &&Host| silence.message.lines().any(|line| is_about(line, &host.name));
+    let states = inventory.servers().filter(was_reached).map(|host| async move {
+        Some((host.name.as_str(), state_of(inventory, reach, host).await.ok()?))
+    });
+    let states: Vec<_> = join_all(states).await.into_iter().flatten().collect();
+    with_states(silence, &states, flags)
+}
+
+/// Returns whether a line of the error says that this server was reached, but its node is silent.
+fn is_about(line: &str, server: &str) -> bool {
+    line.strip_prefix(server) == Some(": no node answers")
+}
+
+async fn state_of(
+    inventory: &Inventory,
+    reach: &Reach,
+    host: &Host,
+) -> Result<ServerState, String> {
+    let mut server = ServerSession::open(inventory, reach, host).await?;
+    if !server.is_running().await? {
+        return Ok(ServerState::Stopped);
+    }
+    let (service, is_k3s) = (server.place.layout.service.clone(), server.place.k3s.is_some());
+    // The log only refines the answer, so a failure to read it is not reported.
+    let Ok(Measured::Log(log)) = server.measure(Measure::NodeLog { service, is_k3s }).await else {
+        return Ok(ServerState::Starting);
+    };
+    if is_store_full(&log) {
+        return Ok(ServerState::StoreFull);
+    }
+    let restarting = |message: &str| ServerState::Restarting(message.to_owned());
+    Ok(failure_message(&log).map_or(ServerState::Starting, restarting))
+}
+
+fn with_states(mut failure: Failure, states: &[(&str, ServerState)], flags: &str) -> Failure {
+    let explained = |line: &str| match states.iter().find(|(name, _)| is_about(line, name)) {
+        None => line.to_owned(),
+        Some((_, ServerState::Stopped)) => format!("{line}: its service is not running"),
+        Some((_, ServerState::Starting)) => format!("{line} yet, but its service runs"),
+        Some((_, ServerState::Restarting(why))) => format!("{line}: it is restarting after: {why}"),
+        Some((_, ServerState::StoreFull)) => {
+            format!(
+                "{line}: the store has reached its quota (`database space exceeded` in its log)"
+            )
+        }
+    };
+    failure.message = failure.message.lines().map(explained).collect::<Vec<_>>().join("\n");
+    let any = |wanted: fn(&ServerState) -> bool| states.iter().any(|(_, state)| wanted(state));
+    if any(|state| *state == ServerState::StoreFull) {
+        return failure.hint(super::defrag_hint(flags));
+    }
+    let is_starting =
+        any(|state| matches!(state, ServerState::Starting | ServerState::Restarting(_)));
+    if is_starting {
+        failure = failure.hint(format!(
+            "a start can take a minute or two: look again; if it lasts, run k3sup-rs doctor {flags}"
+        ));
+    }
+    if !is_starting || any(|state| *state == ServerState::Stopped) {
+        failure = failure.hint(format!("start it: k3sup-rs up {flags}"));
+    }
+    failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn up_is_suggested_only_if_something_must_be_started() {
+        let text = |first| {
+            let message = "no server answers\ns1: no node answers\ns2: timed out";
+            let silence = Failure::new(crate::error::ExitCode::Unreachable, message);
+            with_states(silence, &[("s1", first)], "-i inv").to_string()
+        };
+        assert!(text(ServerState::Stopped).contains("k3sup-rs up -i inv"));
+        let restarting = text(ServerState::Restarting("leaderelection lost".to_owned()));
+        assert!(restarting.contains("is restarting after: leaderelection lost\ns2: timed out"));
+        for text in [restarting, text(ServerState::Starting)] {
+            assert!(text.contains("look again") && !text.contains("k3sup-rs up"), "{text}");
+        }
+        let full = text(ServerState::StoreFull);
+        assert!(full.contains("quota") && full.contains("k3sup-rs defrag -i inv"), "{full}");
+    }
+}
