@@ -109,6 +109,26 @@ impl<'a> Command<'a> {
         Self { text, words: words(text, 0..text.len()), flags_at: 0 }
     }
 
+    /// Arguments that are already split into words.
+    pub(super) fn of_words(arguments: &[String]) -> Self {
+        let word = |text: &String| Word { text: text.clone(), at: 0..0 };
+        Self { text: "", words: arguments.iter().map(word).collect(), flags_at: 0 }
+    }
+
+    /// Returns the words after the program and its subcommand.
+    pub(super) fn arguments(&self) -> Vec<String> {
+        self.words.iter().skip(self.flags_at).map(|word| word.text.clone()).collect()
+    }
+
+    /// Returns all words except the flags of these names and their values.
+    pub(super) fn words_without(&self, names: &[&str]) -> Vec<String> {
+        let mut removed = self.flags();
+        removed.retain(|flag| names.contains(&flag.name.as_str()));
+        let is_kept = |at: &usize| !removed.iter().any(|flag| flag.words.contains(at));
+        let words = self.words.iter().enumerate().filter(|(at, _)| is_kept(at));
+        words.map(|(_, word)| word.text.clone()).collect()
+    }
+
     /// Without the marks that systemd takes in front of a program (systemd.service(5)).
     pub(super) fn program(&self) -> &str {
         let first = self.words.first().map(|word| word.text.as_str()).unwrap_or_default();
@@ -140,7 +160,7 @@ impl<'a> Command<'a> {
             let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
             let value = match (given, self.words.get(at)) {
                 (Some(value), _) => value.to_owned(),
-                (None, Some(next)) if !SWITCHES.contains(&name) => {
+                (None, Some(next)) if takes_value(name, &next.text) => {
                     at += 1;
                     next.text.clone()
                 }
@@ -166,6 +186,12 @@ impl<'a> Command<'a> {
         kept.push_str(self.text.get(from..).unwrap_or_default());
         kept
     }
+}
+
+/// Whether `next` is the value of the flag `name`. A newer K3s may have switches that are not listed here, so a
+/// word that is itself a long flag is only the value of a flag that passes arguments on, such as `--kubelet-arg`.
+fn takes_value(name: &str, next: &str) -> bool {
+    !SWITCHES.contains(&name) && (!next.starts_with("--") || name.ends_with("-arg"))
 }
 
 /// The text of a unit or an init script, its command line without the flags of these names.

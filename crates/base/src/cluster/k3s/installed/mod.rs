@@ -5,6 +5,7 @@
 
 mod command;
 mod environment;
+mod expand;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -66,6 +67,12 @@ pub struct Installed {
     pub settings: Settings,
     /// What the node is called.
     pub node_name: String,
+    /// The arguments after `server` or `agent`, as the service manager passes them. Secrets may be among them.
+    #[serde(default)]
+    pub arguments: Vec<String>,
+    /// The environment variables that the service's files set. Secrets may be among them.
+    #[serde(default)]
+    pub variables: BTreeMap<String, String>,
 }
 
 /// Without what may be secret.
@@ -99,6 +106,11 @@ impl Installed {
     /// Where the data is.
     pub fn data_dir(&self) -> Option<&str> {
         self.setting("data-dir")
+    }
+
+    /// Returns [`Self::arguments`] without the flags of these names, whichever alias they are given by.
+    pub(super) fn arguments_without(&self, names: &[&str]) -> Vec<String> {
+        Command::of_words(&self.arguments).words_without(names)
     }
 }
 
@@ -156,8 +168,12 @@ impl Machine<'_> {
             }
         }
         let parsed = Command::of_unit(&command.1)?;
+        let unit = format!("{service}.service");
+        let specifiers =
+            [('n', unit.as_str()), ('N', service), ('p', service), ('H', self.hostname)];
+        let arguments = expand::arguments(&parsed.arguments(), &specifiers, &environment);
         let kept_in = format!("{path}.env");
-        self.installed(service, path, own, (&command, &parsed), &environment, kept_in)
+        self.installed(service, path, own, (&command, &parsed), (arguments, environment), kept_in)
     }
 
     /// Drop-ins of a unit by their names; of two with the same name the first directory's counts.
@@ -189,7 +205,8 @@ impl Machine<'_> {
             environment.extend(self.environment(&kept_in));
             let command = (path.clone(), text);
             let parsed = Command::of_script(&command.1)?;
-            self.installed(service, path, own, (&command, &parsed), &environment, kept_in)
+            let launch = (parsed.arguments(), environment);
+            self.installed(service, path, own, (&command, &parsed), launch, kept_in)
         })
     }
 
@@ -207,7 +224,7 @@ impl Machine<'_> {
         unit_file: String,
         is_own: bool,
         (command, parsed): (&(String, String), &Command<'_>),
-        environment: &BTreeMap<String, String>,
+        (arguments, environment): (Vec<String>, BTreeMap<String, String>),
         environment_file: String,
     ) -> Option<Installed> {
         let name = parsed.program().rsplit('/').next().unwrap_or_default();
@@ -216,7 +233,7 @@ impl Machine<'_> {
         {
             return None;
         }
-        let flags = parsed.flags();
+        let flags = Command::of_words(&arguments).flags();
         let given = flags.iter().find(|flag| flag.name == "config").map(|flag| flag.value.clone());
         let config_file = environment
             .get("K3S_CONFIG_FILE")
@@ -225,7 +242,7 @@ impl Machine<'_> {
             .unwrap_or_else(|| format!("{}/etc/rancher/k3s/config.yaml", self.root));
         let mut settings = self.files_of(&config_file, is_own);
         settings::add_flags(&mut settings, &flags);
-        settings::add_environment(&mut settings, environment);
+        settings::add_environment(&mut settings, &environment);
         let environment_text = self.files.text(&environment_file).unwrap_or_default();
         let mut installed = Installed {
             is_server,
@@ -239,6 +256,8 @@ impl Machine<'_> {
             flags: flags.into_iter().map(|flag| flag.name).collect(),
             settings,
             node_name: String::new(),
+            arguments,
+            variables: environment,
         };
         installed.node_name = self.node_name(&installed);
         Some(installed)

@@ -123,3 +123,34 @@ fn what_this_program_wrote_is_known_as_such() {
     assert!(found[0].is_own && found[0].node_name == "s1", "{found:?}");
     assert!(find(&disk, "", "other").is_empty());
 }
+
+#[test]
+fn variables_and_specifiers_in_the_command_line_are_expanded() {
+    let command =
+        "    server $K3S_ARGS $UNSET --node-name=%H --node-label=rack=${RACK} --tls-san=100%%$$\n";
+    let disk = Disk::new(&[
+        ("/etc/systemd/system/k3s.service", &unit("k3s", command)),
+        ("/etc/default/k3s", "K3S_ARGS='--data-dir /data -i 10.0.0.7'\nRACK='r 1'\n"),
+    ]);
+    let k3s = &find(&disk, "", "s1")[0];
+    let expected = [
+        "--data-dir",
+        "/data",
+        "-i",
+        "10.0.0.7",
+        "--node-name=s1",
+        "--node-label=rack=r 1",
+        "--tls-san=100%$",
+    ];
+    assert_eq!(k3s.arguments, expected);
+    assert_eq!((k3s.data_dir(), k3s.setting("node-ip")), (Some("/data"), Some("10.0.0.7")));
+}
+
+#[test]
+fn an_unknown_switch_does_not_hide_the_flag_after_it() {
+    let command = "    server --future-switch --data-dir /data --kubelet-arg --v=2\n";
+    let disk = Disk::new(&[("/etc/systemd/system/k3s.service", &unit("k3s", command))]);
+    let k3s = &find(&disk, "", "s1")[0];
+    assert!(k3s.is_on("future-switch"));
+    assert_eq!((k3s.data_dir(), k3s.setting("kubelet-arg")), (Some("/data"), Some("--v=2")));
+}
