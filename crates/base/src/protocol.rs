@@ -489,6 +489,16 @@ pub enum Change {
         /// Absolute path of the file.
         to: String,
     },
+    /// Copy an etcd snapshot, which may be in a zip archive, into a file of its own (0600) with a higher revision
+    /// that is marked as compacted, so that the clients of a cluster restored from it discard their caches.
+    BumpSnapshot {
+        /// Absolute path of the snapshot.
+        path: String,
+        /// Absolute path of the copy.
+        to: String,
+        /// The lowest revision that the copy may have.
+        revision: i64,
+    },
     /// The same as [`Change::HandOver`] for K3s's embedded etcd, asked at this host's member.
     HandOverK3s {
         /// How this host's node is asked.

@@ -1,8 +1,11 @@
 //! Stand-alone members begin with a snapshot of etcd's: `k3sup-rs etcdctl snapshot status|restore` beside
 //! `etcdutl`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+
+use k3sup_rs::node::database::bump_revision;
 
 use super::{COMPACTED, content, ctl, fill, tools, utl, works};
 use crate::support::etcd::{Ctl, Etcd, text};
@@ -146,4 +149,36 @@ fn revisions_go_on_further_as_in_etcd() {
         refused(ctl(&etcdctl, &etcd.url)).contains("has been compacted").then_some(())
     });
     assert_eq!(ours.put("next", "one").unwrap(), theirs.put("next", "one").unwrap());
+}
+
+/// K3s restores such a copy with etcd's own code.
+#[test]
+fn etcd_restores_a_snapshot_whose_revision_was_bumped() {
+    const ADDRESS: &str = "127.98.5.3";
+    const REVISION: i64 = 1_800_000_000_000_000;
+    let Some((etcdctl, etcdutl)) = tools() else { return };
+    let home = tempfile::tempdir().unwrap();
+    let (saved, bumped) = (home.path().join("saved"), home.path().join("bumped"));
+    let (revision, pairs) = {
+        let Some(etcd) = Etcd::start(ADDRESS) else { return };
+        let store = Store::plain(std::slice::from_ref(&etcd.url));
+        fill(&ctl(&etcdctl, &etcd.url), &store);
+        ctl(&etcdctl, &etcd.url).ok(&["snapshot", "save", saved.to_str().unwrap()]);
+        store.all().unwrap()
+    };
+    let copy = File::options().read(true).write(true).create_new(true).open(&bumped).unwrap();
+    bump_revision(&File::open(saved).unwrap(), &copy, REVISION).unwrap();
+
+    let restored = tempfile::tempdir().unwrap();
+    let (data, peer) = (restored.path().join("data"), format!("http://{ADDRESS}:2380"));
+    let initial = format!("real={peer}");
+    let mut arguments = vec!["snapshot", "restore", bumped.to_str().unwrap()];
+    arguments.extend(["--data-dir", data.to_str().unwrap(), "--name=real"]);
+    arguments.extend(["--initial-cluster", &initial, "--initial-advertise-peer-urls", &peer]);
+    utl(&etcdutl, &arguments);
+    let Some(etcd) = Etcd::start_in(restored, ADDRESS) else { return };
+    let store = Store::plain(std::slice::from_ref(&etcd.url));
+    assert_eq!(wait_for("etcd answers", || store.all().ok()), (REVISION, pairs));
+    let old_read = ["get", "large", &format!("--rev={revision}")];
+    assert!(ctl(&etcdctl, &etcd.url).refused(&old_read).contains("has been compacted"));
 }

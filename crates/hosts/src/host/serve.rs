@@ -170,6 +170,9 @@ impl Host {
             Change::UnpackSnapshot { path, to } => {
                 blocking(move || snapshots::unpack(&path, &to)).await?;
             }
+            Change::BumpSnapshot { path, to, revision } => {
+                blocking(move || snapshots::bump(&path, &to, revision)).await?;
+            }
             Change::Move { from, to } => blocking(move || files::rename(&from, &to)).await?,
             Change::Run(spec) => return commands::change(&spec).await.map(Done::Output),
             Change::Http(request) => return http::send(&request).await.map(Done::Http),

@@ -1,10 +1,13 @@
 //! The host's snapshot files.
 
+use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
 
 use super::files::absolute;
 use crate::cluster::snapshots::{SnapshotName, SnapshotView};
+use crate::error::chain;
+use crate::node::database::bump_revision;
 use crate::node::snapshots::inspect::{content, glance, inspect};
 use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
@@ -24,17 +27,36 @@ pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
 
 /// Makes [`crate::protocol::Change::UnpackSnapshot`]. Blocks.
 pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
+    write_copy(path, to, |mut from, mut copy| {
+        from.rewind()?;
+        io::copy(&mut from, &mut copy).map(drop)
+    })
+}
+
+/// Makes [`crate::protocol::Change::BumpSnapshot`]. Blocks.
+pub(crate) fn bump(path: &str, to: &str, revision: i64) -> HostResult<()> {
+    write_copy(path, to, |from, copy| {
+        bump_revision(from, copy, revision)
+            .map(drop)
+            .map_err(|error| io::Error::other(chain(&error)))
+    })
+}
+
+/// Creates the file `to` atomically and with mode 0600 from the content of the snapshot at `path`.
+fn write_copy(
+    path: &str,
+    to: &str,
+    write: impl FnOnce(&File, &File) -> io::Result<()>,
+) -> HostResult<()> {
     let (path, to) = (absolute(path)?, absolute(to)?);
     let failed = |error: io::Error| HostError::io("write", to.display(), &error);
-    let mut from = content(path).map_err(HostError::other)?;
-    from.rewind().map_err(failed)?;
+    let from = content(path).map_err(HostError::other)?;
     let beside = to.parent().unwrap_or(Path::new("/"));
-    // 0600 from birth, and there in full or not at all.
-    let mut file = tempfile::NamedTempFile::new_in(beside).map_err(failed)?;
-    io::copy(&mut from, &mut file).map_err(failed)?;
+    let file = tempfile::NamedTempFile::new_in(beside).map_err(failed)?;
+    write(&from, file.as_file()).map_err(failed)?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist(to).map_err(|error| failed(error.error))?;
-    std::fs::File::open(beside).and_then(|dir| dir.sync_all()).map_err(failed)
+    File::open(beside).and_then(|dir| dir.sync_all()).map_err(failed)
 }
 
 /// To [`crate::protocol::Read::Snapshots`]. Blocks.

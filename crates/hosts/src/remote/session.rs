@@ -365,7 +365,7 @@ fn change_time(change: &Change) -> Duration {
     match change {
         Change::Run(spec) => command_time(spec),
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
-        Change::UnpackSnapshot { .. } => SNAPSHOT_TIME,
+        Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } => SNAPSHOT_TIME,
         Change::ProbeK3sPods { targets, timeout_ms, .. } => {
             let rounds = targets.len().div_ceil(crate::protocol::POD_PROBES_AT_ONCE);
             Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))

@@ -19,7 +19,9 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         | Change::Link { path, .. }
         | Change::SetAttributes { path, .. } => touches(path, read, false),
         Change::MakeDirectory { path, .. } => makes_directory(path, read),
-        Change::UnpackSnapshot { to, .. } => touches(to, read, false),
+        Change::UnpackSnapshot { to, .. } | Change::BumpSnapshot { to, .. } => {
+            touches(to, read, false)
+        }
         Change::Remove { path } => touches(path, read, true),
         Change::Move { from, to } => touches(from, read, true) || touches(to, read, true),
         // A service may write what it likes, as a command may, and goes on doing so.

@@ -19,6 +19,9 @@ pub fn describe(change: &Change) -> String {
         Change::SetAttributes { path, .. } => format!("correct mode and owner of {path}"),
         Change::Remove { path } => format!("remove {path}"),
         Change::UnpackSnapshot { path, to } => format!("unpack {path} to {to}"),
+        Change::BumpSnapshot { path, to, revision } => {
+            format!("copy {path} to {to} with revision {revision}")
+        }
         Change::Move { from, to } => format!("move {from} to {to}"),
         Change::Run(command) => {
             format!("run {}", shell_words::join(command.argv.iter().map(String::as_str)))

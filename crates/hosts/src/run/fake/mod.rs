@@ -299,6 +299,7 @@ impl World {
             | Change::MaintainStore { .. }
             | Change::RotateK3sToken { .. }
             | Change::MakeK3sAuthorities { .. }
+            | Change::BumpSnapshot { .. }
             | Change::UnpackSnapshot { .. } => {}
             Change::Link { path, .. }
             | Change::HardLink { path, .. }

@@ -5,6 +5,7 @@
 //! `load` go from the state to a file and back, `tell` says what is in one. A bucket of our own holds
 //! what etcd does not know; etcd leaves it alone. Knows nothing of pages: those are `store::bolt`'s.
 
+mod bump;
 mod read;
 mod schema;
 mod status;
@@ -20,6 +21,7 @@ use std::os::unix::fs::FileExt as _;
 use sha2::{Digest as _, Sha256};
 
 pub use crate::store::bolt::looks_like_one;
+pub use bump::bump_revision;
 pub(crate) use read::load;
 pub use status::{Status, status};
 pub(crate) use tell::tell;

@@ -307,3 +307,20 @@ proptest! {
         prop_assert!(matches!(load(&file_of(&bytes)), Err(DatabaseError::Hash)));
     }
 }
+
+#[test]
+fn a_bumped_revision_is_never_below_the_old_one() {
+    let state = filled(300, Some(100));
+    let all = KeyRange { key: Bytes::from_static(b"\0"), end: Bytes::from_static(b"\0") };
+    let pairs = |state: &State| {
+        state.range(&RangeQuery { range: all.clone(), ..RangeQuery::default() }).unwrap().kvs
+    };
+    for (minimum, expected) in [(1_000_000, 1_000_000), (5, state.revision() + 1)] {
+        let copy = tempfile::tempfile().unwrap();
+        assert_eq!(bump_revision(&database_of(&state), &copy, minimum).unwrap(), expected);
+        assert!(body(&copy).unwrap().is_hashed);
+        let loaded = load(&copy).unwrap().state;
+        assert_eq!((loaded.revision(), loaded.compact_revision()), (expected, expected));
+        assert_eq!(pairs(&loaded), pairs(&state));
+    }
+}
