@@ -1,5 +1,6 @@
 //! `k3sup-rs snapshot`: the snapshots of a whole cluster, on its servers and in S3.
 
+mod bundle_key;
 mod fetch;
 mod places;
 mod push;
@@ -18,6 +19,7 @@ use crate::error::Failure;
 use crate::inventory::Inventory;
 use crate::run::reach::Reach;
 
+pub use bundle_key::BundleKey;
 pub(super) use places::notes;
 pub(super) use request::NewSnapshot;
 pub use settings::{SnapshotSettings, settings};

@@ -4,17 +4,16 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::fetch::passphrase;
 use super::places::{Places, Server, called, directory_of, put};
 use super::settings::settings;
-use super::{Common, Hold};
+use super::{BundleKey, Common, Hold};
 use crate::cli::output::{Format, bytes as shown_bytes};
 use crate::cli::{clusters, output};
 use crate::cluster::layout::Distribution;
 use crate::cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
-use crate::node::snapshots::bundle::{self, Key, Manifest};
+use crate::node::snapshots::bundle::Manifest;
 use crate::node::snapshots::inspect::inspect;
 use crate::pki::{Token, files};
 use crate::protocol::{Change, FileContent};
@@ -40,31 +39,13 @@ pub struct Args {
     /// Its name there [default: the bundle's, or the file's]
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
-    /// File with identities of age
-    #[arg(long, value_name = "FILE")]
-    identity: Option<PathBuf>,
-    /// File with the passphrase
-    #[arg(long, value_name = "FILE", conflicts_with = "identity")]
-    passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    key: BundleKey,
     /// Only say what would be done; ends with 7
     #[arg(long, short = 'C')]
     check: bool,
     #[command(flatten)]
     hold: Hold,
-}
-
-impl Args {
-    fn key(&self) -> Result<Key, Failure> {
-        let Some(file) = &self.identity else {
-            return passphrase(self.passphrase_file.as_deref(), false);
-        };
-        let bad = |why: String| {
-            Failure::new(ExitCode::BadInput, format!("--identity {}: {why}", file.display()))
-        };
-        let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
-        let text = text.ok_or_else(|| bad("it is not there".to_owned()))?;
-        Ok(Key::Keys(text.lines().map(Secret::new).collect()))
-    }
 }
 
 /// Opens it, reads it to its end, and brings it to a server, where it is read again.
@@ -73,7 +54,7 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let settings = settings(&inventory)?;
     let scratch = tempfile::tempdir();
     let scratch = scratch.map_err(|error| clusters::failed(&std::env::temp_dir(), &error))?;
-    let (path, manifest) = opened(&args, scratch.path())?;
+    let (path, manifest) = args.key.open(&args.file, scratch.path())?;
     let view = inspect(&path).map_err(|error| clusters::failed(&path, &error))?;
     fits(&view, &inventory)?;
     let usual = manifest.as_ref().map_or(&view.name, |manifest| &manifest.snapshot.name);
@@ -153,21 +134,6 @@ async fn send(
         return Err(failed(format!("{name} on {} is not what was sent", server.name)));
     }
     Ok(true)
-}
-
-/// The snapshot as a file here, and what its bundle says.
-fn opened(args: &Args, scratch: &Path) -> Result<(PathBuf, Option<Manifest>), Failure> {
-    let file = &args.file;
-    let failed =
-        |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", file.display()));
-    if !bundle::is_sealed(file).map_err(|error| failed(error.to_string()))? {
-        return Ok((file.clone(), None));
-    }
-    let key = args.key()?;
-    // Its own name is not believed to be one of a file.
-    let place = scratch.join("snapshot");
-    let manifest = bundle::open(file, &key, |_| place.clone());
-    manifest.map(|manifest| (place, Some(manifest))).map_err(|error| failed(error.to_string()))
 }
 
 /// Whether it may be brought to a server of this inventory.
