@@ -20,12 +20,6 @@
         dest: "{{ layout.config_dir }}/agent-token"
         mode: "0600"
       when: agent_token is defined
-    # Without the CA's hash: a server that has no CA yet gets it from the snapshot.
-    - name: Token
-      copy:
-        content: "{{ cluster.token | regex_replace('^K10.*::server:', '') }}\n"
-        dest: "{{ layout.token_file }}"
-        mode: "0600"
     - name: The service manager knows the unit
       service:
         name: "{{ layout.service }}"

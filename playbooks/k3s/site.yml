@@ -321,6 +321,9 @@
             mode: "0600"
           when: not node.ready or api_endpoint is defined or join_through_loadbalancer | default(false) | bool
           notify: restart the node
+    - name: After a restore
+      import_tasks: k3s/restore-agent.yml
+      when: k3s_after_restore is defined
     - name: Node of the same name
       import_tasks: k3s/forget-password.yml
       when: not node.ready

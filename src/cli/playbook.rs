@@ -248,6 +248,18 @@ pub(super) async fn run_as(
     play(args, inventory, asked, playbook, Purpose::Tend, given).await
 }
 
+/// As [`run_on`], for a part of a restore: `token` replaces the known one.
+pub(super) async fn run_with_token(
+    args: &RunArgs,
+    asked: &mut Option<Asked>,
+    playbook: &str,
+    purpose: Purpose,
+    token: Secret,
+) -> Result<Finished, Failure> {
+    let given = Given { token: Some(token), ..Given::default() };
+    play(args, args.cluster()?, asked, playbook, purpose, given).await
+}
+
 /// As [`run_on`]; `watch` is told every event before it is shown.
 pub(super) async fn run_watched(
     args: &RunArgs,

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::k3s::{lab, state};
 use crate::support::s3::S3;
 use crate::support::seed::{Random, most_kills};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, wait_for};
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::inspect::inspect;
 use k3sup_rs::node::snapshots::s3::Bucket;
@@ -18,16 +18,7 @@ use k3sup_rs::secret::Secret;
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
 fn kubectl(lab: &Lab, host: &str, words: &[&str]) -> String {
-    let root = lab.host_dir(host);
-    let output = Command::new(root.join("usr/local/bin/k3s"))
-        .args(["kubectl", "--cache-dir=/dev/null", "--kubeconfig"])
-        .arg(root.join("etc/rancher/k3s/k3s.yaml"))
-        .args(words)
-        .env("K3SUP_LAB_ROOT", &root)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", shown(&output));
-    String::from_utf8(output.stdout).unwrap()
+    crate::support::k3s::kubectl(lab, host, words).unwrap()
 }
 
 fn configmaps(lab: &Lab) -> String {
@@ -224,7 +215,7 @@ fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
     let file = zipped(&snapshot(&lab, "single"));
     lose(&lab, "server1");
     let said = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    assert!(said.contains("done; the old data"), "{said}");
+    assert!(said.ends_with("done\n"), "no host had old data: {said}");
     whole(&lab, 3);
     assert_eq!(configmaps(&lab), "one");
     let state = state(&lab);

@@ -9,10 +9,12 @@ use futures::future::join_all;
 use super::super::output::{self, Format};
 use super::super::snapshot::NewSnapshot;
 use super::super::work::Work;
+use super::Verb;
+use super::drive::Drive;
 use super::hosts::{Server, Servers};
 use super::source::Chosen;
-use super::{Verb, drive};
-use crate::cluster::restore::{Intent, Seen};
+use crate::cluster::fence::Operation;
+use crate::cluster::restore::Seen;
 use crate::cluster::snapshots::SAFETY_BASE;
 use crate::cluster::view::{ClusterView, NodeView};
 use crate::error::{ExitCode, Failure};
@@ -31,32 +33,33 @@ const AGREE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often nodes are looked at meanwhile.
 const NODES_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The old data returns with its old revision, which is below what clients of the restored cluster have seen.
+const STALE_CACHES: &str = "pods that watch the API, such as CoreDNS, ingress controllers and operators, may still \
+    have the restored cluster's objects in their caches: restart them with `kubectl rollout restart`";
+
 impl Verb<'_> {
     /// All steps, under the lock; before them a snapshot of what goes, after them the proof.
     pub(super) async fn carry_out(
         &self,
+        mut drive: Drive<'_>,
         servers: &mut Servers<'_>,
         work: &mut Work,
         seen: &[Seen],
-        intent: &Intent,
         chosen: Option<&Chosen>,
     ) -> Result<(), Failure> {
         servers.lock(self.name, self.args.break_lock).await?;
-        let snapshot = chosen.map(|chosen| chosen.said.clone()).unwrap_or_default();
-        let path = match chosen {
-            Some(chosen) => {
-                self.keep_what_goes(servers, work).await?;
-                servers.place(self, &intent.first, chosen).await?
-            }
-            None => String::new(),
-        };
-        let past = if self.is_k3s() {
-            (servers.past(intent, seen), servers.k3s_version().await)
-        } else {
-            (Vec::new(), None)
-        };
-        let fence = Self::fence(intent, seen, past, (snapshot, path));
-        drive::Drive { verb: self, intent, fence }.run(servers, work).await?;
+        let intent = drive.intent;
+        if !seen.iter().any(|host| host.fence.is_some()) {
+            let ready = drive.get_ready(servers, seen, chosen).await;
+            ready.map_err(|failure| failure.hint("nothing was stopped"))?;
+        }
+        if chosen.is_some() {
+            self.keep_what_goes(servers, work).await?;
+        }
+        drive.run(servers, work).await?;
+        if self.is_k3s() && intent.operation == Operation::Rollback && intent.cluster.is_some() {
+            self.tell("caches", STALE_CACHES)?;
+        }
         if let Some(agreed) = self.agree(servers).await? {
             work.note("all", "compare what the members hold", Ok(Some(agreed.clone())));
             self.tell("agreed", &agreed)?;
@@ -132,7 +135,7 @@ impl Verb<'_> {
     }
 
     /// Says one thing, as a line or as an event.
-    fn tell(&self, event: &str, text: &str) -> Result<(), Failure> {
+    pub(super) fn tell(&self, event: &str, text: &str) -> Result<(), Failure> {
         if self.args.output == Format::Json {
             let line = serde_json::json!({ "event": event, "message": text });
             return output::line(&line.to_string());
@@ -249,7 +252,11 @@ async fn forget_strangers(
     verb: &Verb<'_>,
     servers: &mut Servers<'_>,
 ) -> Result<Vec<String>, Failure> {
-    let known = |node: &NodeView| verb.inventory.hosts.iter().any(|host| host.name == node.name);
+    // The node of an adopted server may have another name than its host in the inventory.
+    let servers_nodes = servers.reached.iter().filter_map(|server| server.place.k3s.as_ref());
+    let mut names: Vec<String> = servers_nodes.map(|node| node.name.clone()).collect();
+    names.extend(verb.inventory.hosts.iter().map(|host| host.name.clone()));
+    let known = |node: &NodeView| names.contains(&node.name);
     let mut first: BTreeMap<String, u64> = BTreeMap::new();
     let mut gone = Vec::new();
     let begun = Instant::now();

@@ -1,14 +1,12 @@
 //! What is checked while everything still runs.
 
-use super::super::{clusters, output};
+use super::super::output;
 use super::Verb;
 use super::hosts::Servers;
 use super::source::Chosen;
 use crate::cluster::quorum::quorum;
 use crate::cluster::restore::{LogEnd, Seen};
 use crate::error::{ExitCode, Failure};
-use crate::node::secrets;
-use crate::pki::Token;
 use crate::protocol::{Observed, Read};
 
 /// What a server needs beside the data: log segments are made ahead.
@@ -17,6 +15,11 @@ const SPARE_BYTES: u64 = 128 * 1024 * 1024;
 /// How many times the size of a snapshot its data may take: it is compressed, and a checkpoint is
 /// written beside it.
 const GROWTH: u64 = 6;
+
+/// Returns the error for a restore that is refused before anything was touched.
+pub(super) fn refused(message: String) -> Failure {
+    Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
+}
 
 /// Whether a server has the room.
 pub(super) fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
@@ -36,13 +39,12 @@ pub(super) async fn before(
     verb: &Verb<'_>,
     servers: &mut Servers<'_>,
     seen: &[Seen],
+    first: &str,
     chosen: Option<&Chosen>,
 ) -> Result<Vec<String>, Failure> {
-    let refused = |message: String| {
-        Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
-    };
     if verb.is_k3s() {
-        super::k3s::check(servers, seen)?;
+        super::k3s::check::servers(verb, servers, seen).await?;
+        super::k3s::check::first_server(servers.get(first)?, chosen.is_none())?;
     }
     let mut notes = Vec::new();
     for host in seen {
@@ -58,7 +60,7 @@ pub(super) async fn before(
                 );
                 return Err(refused(message).hint("take --leave-out away, or switch the host off"));
             }
-            (false, true) if verb.is_k3s() => notes.push(super::k3s::left_out(&host.name)),
+            (false, true) if verb.is_k3s() => notes.push(super::k3s::check::left_out(&host.name)),
             (false, true) => notes.push(format!(
                 "{} is left out: should it come back with old data, it is told so by any restored \
                  server and fences itself",
@@ -67,15 +69,22 @@ pub(super) async fn before(
             (true, false) => {}
         }
     }
-    if let Some(chosen) = chosen {
-        check_token(verb, chosen)?;
-        if let (Some(version), true) = (&chosen.view.k3s, verb.is_k3s()) {
-            super::k3s::check_versions(verb, servers, seen, version).await?;
-        }
+    if let Some(version) =
+        chosen.and_then(|chosen| chosen.view.k3s.as_ref()).filter(|_| verb.is_k3s())
+    {
+        super::k3s::versions::check_versions(verb, servers, seen, version).await?;
     }
-    let bytes = chosen.map_or(0, |chosen| chosen.view.bytes);
+    let bytes = if let Some(chosen) = chosen {
+        chosen.view.bytes
+    } else {
+        // A recovery copies the first server's store, and the other servers receive it.
+        let server = servers.get(first)?;
+        let database = server.path(server.data("server/db/etcd/member/snap/db")).await?;
+        database.map_or(0, |file| file.size)
+    };
     for server in &mut servers.reached {
-        let read = Read::Space { path: server.place.layout.data_dir.clone() };
+        // The store may be on a disk of its own.
+        let read = Read::Space { path: server.data("server/db") };
         if let Some(Observed::Space { free_bytes, writable, .. }) =
             server.read(vec![read]).await?.pop()
         {
@@ -98,33 +107,6 @@ pub(super) async fn before(
     Ok(notes)
 }
 
-/// The token must be the one that the snapshot's cluster had.
-fn check_token(verb: &Verb<'_>, chosen: &Chosen) -> Result<(), Failure> {
-    // What K3s encrypted with its token only K3s reads.
-    let is_locked = verb.is_k3s() && !chosen.view.bootstrap_keys.is_empty();
-    if chosen.view.token_hash.is_none() && !is_locked {
-        return Ok(());
-    }
-    let wrong = |message: &str| {
-        Failure::new(ExitCode::BadInput, message)
-            .hint("a snapshot from before a token rotation needs the token of that time: give it as `-e token=…`")
-            .hint("nothing was stopped or changed")
-    };
-    let Some(token) = clusters::known_token(&verb.inventory)? else {
-        return Err(wrong("the token of the snapshot's cluster is needed, and none is known here"));
-    };
-    let token = Token::parse(token.expose())
-        .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))?;
-    let is_right = match &chosen.view.token_hash {
-        Some(hash) => secrets::matches(hash, &token.password),
-        None => super::k3s::fits_token(&chosen.view.bootstrap_keys, &token.password),
-    };
-    if is_right {
-        return Ok(());
-    }
-    Err(wrong("the token is not the one that the cluster had when the snapshot was taken"))
-}
-
 /// The server whose log goes furthest, and what is to be said about it.
 pub(super) async fn furthest(
     verb: &Verb<'_>,
@@ -132,9 +114,6 @@ pub(super) async fn furthest(
     seen: &[Seen],
     from: Option<&str>,
 ) -> Result<(String, Vec<String>), Failure> {
-    let refused = |message: String| {
-        Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
-    };
     if let Some(view) = servers.reached.iter().find_map(|server| {
         server.view.as_ref().filter(|view| view.leader_id.is_some() && view.ready)
     }) {

@@ -2,16 +2,21 @@
 
 use serde_json::json;
 
-use super::super::kubeconfig;
 use super::super::output::{self, Format};
-use super::super::playbook::{self, Purpose};
+use super::super::playbook::{self, Finished, Purpose, RunArgs};
+use super::super::up;
 use super::super::work::Work;
-use super::Verb;
 use super::hosts::{Server, Servers};
+use super::source::Chosen;
+use super::{Verb, token};
 use crate::cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage, aside};
 use crate::cluster::restore::{self, Intent, Seen, Step};
 use crate::error::{ExitCode, Failure};
+use crate::pki::Token;
 use crate::protocol::{Change, CommandSpec, Done, ServiceAction};
+use crate::run::reach::fleet;
+use crate::run::{RunSummary, inspect};
+use crate::secret::Secret;
 
 /// How long a service may take to start or stop.
 const SERVICE_MS: u64 = 180_000;
@@ -31,9 +36,93 @@ pub(super) struct Drive<'a> {
     pub(super) intent: &'a Intent,
     /// The fence of all servers, closed.
     pub(super) fence: Fence,
+    /// The token that the cluster has in the end.
+    pub(super) token: Token,
 }
 
 impl Drive<'_> {
+    /// Does everything that can fail and needs no stopped server: it copies the snapshot to the first server, checks
+    /// the inventory's settings, and downloads the K3s that will be installed.
+    pub(super) async fn get_ready(
+        &mut self,
+        servers: &mut Servers<'_>,
+        seen: &[Seen],
+        chosen: Option<&Chosen>,
+    ) -> Result<(), Failure> {
+        // The user's own playbooks may replace the one that brings the nodes up at the end.
+        let hosts = fleet(&self.verb.inventory, Secret::default());
+        inspect(&self.verb.args.library(Purpose::Up), up::PLAYBOOK, &hosts, None)?;
+        let first = &self.intent.first;
+        if let Some(chosen) = chosen {
+            self.fence.path = servers.place(self.verb, first, chosen).await?;
+        }
+        if self.verb.is_k3s() && self.intent.operation != Operation::Rollback {
+            let version = match chosen {
+                Some(_) => self.version_for_empty_server(servers.get(first)?, seen).await?,
+                None => None,
+            };
+            let args = self.part_with_version(self.all_taking_part(), version);
+            // No task runs, and nothing is printed unless the run cannot start.
+            let args = RunArgs {
+                skip_tags: vec!["all".to_owned()],
+                quiet: true,
+                output: Format::Text,
+                verbose: 0,
+                ..args
+            };
+            self.play(servers, &args, "restore.yml", Purpose::Reset { whole: true }).await?;
+            if chosen.is_some() {
+                self.stage_snapshot(servers.get(first)?).await?;
+            }
+        }
+        if self.fence.token_hash != self.fence.past_token_hash {
+            let current = token::current(self.verb, servers, first).await?;
+            let mut tokens = current.iter().chain([&self.token]);
+            tokens.try_for_each(|token| token::archive(&self.verb.inventory, token))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the host pattern that excludes the servers that are left out, if there are any.
+    pub(super) fn all_taking_part(&self) -> Option<String> {
+        let left_out = self.verb.leave_out;
+        (!left_out.is_empty()).then(|| format!("all:!{}", left_out.join(":!")))
+    }
+
+    /// Runs a playbook, which takes the operators' lock itself. An unreachable agent or load balancer is no failure:
+    /// it must not prevent a restore, or keep the servers fenced.
+    pub(super) async fn play(
+        &self,
+        servers: &mut Servers<'_>,
+        args: &RunArgs,
+        playbook: &str,
+        purpose: Purpose,
+    ) -> Result<Finished, Failure> {
+        // K3s gets the token without a CA hash, because the snapshot may have another CA.
+        let token =
+            if self.verb.is_k3s() { self.token.password.clone() } else { self.token.text() };
+        servers.unlock().await;
+        let finished =
+            playbook::run_with_token(args, &mut servers.asked, playbook, purpose, token).await?;
+        let mut unreachable = finished.summary.unreachable.clone();
+        unreachable.retain(|name| self.intent.servers.contains(name));
+        playbook::ended(&RunSummary { unreachable, ..finished.summary.clone() }, false)?;
+        servers.lock(self.verb.name, self.verb.args.break_lock).await?;
+        Ok(finished)
+    }
+
+    /// Returns the arguments of a run on the hosts in `limit` that installs this K3s version, if one is given.
+    fn part_with_version(&self, limit: Option<String>, k3s: Option<String>) -> RunArgs {
+        let mut args = self.verb.args.part(limit);
+        // The version comes from a snapshot, and extra variables are templates.
+        let named = |version| {
+            let vars = json!({ "k3s_version": version, "k3s_channel": null });
+            crate::template::with_templates_disabled(vars).to_string()
+        };
+        args.extra_vars.extend(k3s.map(named));
+        args
+    }
+
     /// Goes on until nothing is left.
     pub(super) async fn run(
         &self,
@@ -109,7 +198,6 @@ impl Drive<'_> {
     ) -> Vec<Result<(), Failure>> {
         let Some(kind) = steps.first() else { return Vec::new() };
         let names: Vec<&str> = steps.iter().filter_map(Step::host).collect();
-        let open = Fence { stage: Stage::Open, ..self.fence.clone() };
         match kind {
             Step::Fence(_) => servers.each(&names, async |one| one.close(&self.fence).await).await,
             Step::Stop(_) => {
@@ -120,11 +208,26 @@ impl Drive<'_> {
             Step::BringBack(_) => {
                 servers.each(&names, async |one| self.bring_back(one, seen).await).await
             }
-            Step::Open(_) => servers.each(&names, async |one| one.open(&open).await).await,
+            Step::Open(_) => {
+                let first = servers.reached.iter().find(|server| server.name == self.intent.first);
+                let url = first.map(|first| format!("https://{}", first.place.supervisor));
+                servers.each(&names, async |one| self.open(one, url.as_deref()).await).await
+            }
             Step::Start(_) => servers.each(&names, Server::start).await,
             Step::Join => vec![self.join(servers, seen).await],
             Step::Finish(_) => servers.each(&names, async |one| self.finish(one).await).await,
         }
+    }
+
+    /// Lets a server start again. `first_url` is where the other servers join the restored cluster.
+    async fn open(&self, server: &mut Server, first_url: Option<&str>) -> Result<(), Failure> {
+        let is_rollback = self.intent.operation == Operation::Rollback;
+        // A rollback has nothing to undo in the configuration unless the reset was completed.
+        if self.verb.is_k3s() && (!is_rollback || self.intent.cluster.is_some()) {
+            let joins = first_url.filter(|_| !is_rollback && server.name != self.intent.first);
+            server.configure_start(&self.token.password, joins).await?;
+        }
+        server.open(&Fence { stage: Stage::Open, ..self.fence.clone() }).await
     }
 
     async fn set_aside(&self, server: &mut Server) -> Result<(), Failure> {
@@ -166,8 +269,10 @@ impl Drive<'_> {
         } else {
             server.fence(&fence, RESTORED).await?;
         }
-        let remove = Change::Remove { path: server.data(FENCE) };
-        server.change(vec![remove]).await.map(drop)
+        let mut changes =
+            if self.verb.is_k3s() { self.remove_temporary_files(server) } else { Vec::new() };
+        changes.push(Change::Remove { path: server.data(FENCE) });
+        server.change(changes).await.map(drop)
     }
 
     /// A server that never was one gets binary, configuration and token. `k3s` is the version that it gets.
@@ -177,17 +282,10 @@ impl Drive<'_> {
         name: &str,
         k3s: Option<String>,
     ) -> Result<(), Failure> {
-        servers.unlock().await;
-        let mut args = self.verb.args.part(Some(name.to_owned()));
-        // The version comes from a snapshot, and extra variables are templates.
-        let named = |version| {
-            let vars = json!({ "k3s_version": version, "k3s_channel": null });
-            crate::template::with_templates_disabled(vars).to_string()
-        };
-        args.extra_vars.extend(k3s.map(named));
-        let finished = playbook::run(&args, "restore.yml", Purpose::Reset { whole: true }).await?;
-        playbook::ended(&finished.summary, false)?;
-        servers.lock(self.verb.name, self.verb.args.break_lock).await
+        let args = self.part_with_version(Some(name.to_owned()), k3s);
+        let purpose = Purpose::Reset { whole: true };
+        self.play(servers, &args, "restore.yml", purpose).await?;
+        servers.get(name)?.refresh_facts().await
     }
 
     fn reset_command(&self, server: &Server) -> CommandSpec {
@@ -208,13 +306,13 @@ impl Drive<'_> {
     }
 
     async fn bring_back(&self, server: &mut Server, seen: &[Seen]) -> Result<(), Failure> {
+        if self.verb.is_k3s() {
+            return self.bring_back_k3s(server, seen).await;
+        }
         let host = seen.iter().find(|host| host.name == server.name);
         if host.is_some_and(|host| host.disk.is_some()) {
             let now = super::target::now_unix_s();
             server.move_store(&format!("etcd-undone-{}-{now}", self.fence.stamp())).await?;
-        }
-        if self.verb.is_k3s() {
-            server.forget_stamps().await?;
         }
         if host.is_some_and(|host| host.aside) {
             let from = server.data(&format!("server/db/{}", aside(self.fence.stamp())));
@@ -222,39 +320,6 @@ impl Drive<'_> {
             server.change(vec![Change::Move { from, to }]).await?;
         }
         Ok(())
-    }
-
-    /// Notes on the first server that all was brought up.
-    async fn joined(&self, servers: &mut Servers<'_>, seen: &[Seen]) -> Result<(), Failure> {
-        let first = &self.intent.first;
-        if seen.iter().any(|host| host.name == *first && host.fence.is_some()) {
-            let fence = Fence { stage: Stage::Open, joined: true, ..self.fence.clone() };
-            servers.get(first)?.fence(&fence, FENCE).await?;
-        }
-        Ok(())
-    }
-
-    /// All that is not up is brought up, by the very playbook of `up`.
-    async fn join(&self, servers: &mut Servers<'_>, seen: &[Seen]) -> Result<(), Failure> {
-        if self.verb.is_k3s() && self.intent.operation == Operation::Restore {
-            let hosts = self.verb.inventory.hosts.iter();
-            let names: Vec<String> = hosts.map(|host| host.name.clone()).collect();
-            servers.get(&self.intent.first)?.forget_passwords(&names).await?;
-        }
-        servers.unlock().await;
-        let left_out = self.verb.leave_out;
-        let limit = (!left_out.is_empty()).then(|| format!("all:!{}", left_out.join(":!")));
-        let args = self.verb.args.part(limit);
-        let finished = playbook::run(&args, super::super::up::PLAYBOOK, Purpose::Up).await?;
-        playbook::ended(&finished.summary, false)?;
-        // The CAs may be others than before.
-        if self.verb.is_k3s() {
-            kubeconfig::keep(&finished.inventory, &finished.reach).await?;
-        } else {
-            super::super::up::keep_bundle(&finished).await?;
-        }
-        servers.lock(self.verb.name, self.verb.args.break_lock).await?;
-        self.joined(servers, seen).await
     }
 }
 

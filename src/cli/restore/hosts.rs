@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::super::{ask, snapshot, target};
+use super::super::{ask, output, snapshot, target};
 use super::Verb;
+use super::check::refused;
 use super::source::Chosen;
 use crate::cluster::fence::{FENCE, Fence, RESTORED, aside};
 use crate::cluster::layout::Role;
@@ -14,14 +15,15 @@ use crate::cluster::restore::{Intent, Seen, cluster_of_k3s};
 use crate::cluster::view::ClusterView;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Host;
-use crate::protocol::{Change, Done, Facts, FileContent, Observed, Read};
+use crate::pki::Token;
+use crate::protocol::{Change, Done, Facts, FileContent, Observed, PathFacts, Read};
 use crate::remote::Session;
-use crate::run::reach::Reach;
+use crate::run::reach::{Asked, Reach};
 use crate::run::{Place, VerbLock};
 use crate::template::{Engine, Vars};
 
-/// Longest fence that is looked at, in bytes.
-const FENCE_BYTES_MAX: u64 = 64 * 1024;
+/// The size limit of the fence, token and configuration files that are read, in bytes.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// One server that can be reached.
 pub(super) struct Server {
@@ -38,6 +40,8 @@ pub(super) struct Servers<'a> {
     hosts: Vec<&'a Host>,
     pub(super) reached: Vec<Server>,
     lock: Option<String>,
+    /// The passwords that were asked for, so that the playbooks do not ask again.
+    pub(super) asked: Option<Asked>,
 }
 
 impl<'a> Servers<'a> {
@@ -49,8 +53,16 @@ impl<'a> Servers<'a> {
             .with_binaries(verb.args.bin_dir.as_deref());
         let hosts: Vec<&Host> = verb.inventory.servers().collect();
         let tried = hosts.iter().map(|host| async {
-            let mut session = target::session(&reach, host).await.ok()?;
-            let facts = target::facts(session.as_mut()).await.ok()?;
+            // Whether a restore can go on without the server is decided later.
+            let report = |why: &str| {
+                if !verb.is_left_out(&host.name) {
+                    output::error(&format!("warning: {why}"));
+                }
+            };
+            let session = target::session(&reach, host).await;
+            let mut session = session.map_err(|failure| report(&failure.message)).ok()?;
+            let facts = target::facts(session.as_mut()).await;
+            let facts = facts.map_err(|why| report(&format!("{}: {why}", host.name))).ok()?;
             let distribution = verb.inventory.distribution;
             let mut place = Place::of(
                 &Engine::new(),
@@ -66,8 +78,14 @@ impl<'a> Servers<'a> {
             let name = host.name.clone();
             Some(Server { name, place, facts, view: None, session, restored: None })
         });
-        let reached = join_all(tried).await.into_iter().flatten().collect();
-        Ok(Self { hosts, reached, lock: None })
+        let reached: Vec<Server> = join_all(tried).await.into_iter().flatten().collect();
+        if let Some(server) = reached.iter().find(|server| !server.data("").starts_with('/')) {
+            let (name, path) = (&server.name, &server.place.layout.data_dir);
+            return Err(refused(format!(
+                "{name}: `data-dir` is the relative path {path}; make it absolute"
+            )));
+        }
+        Ok(Self { hosts, reached, lock: None, asked: Some(asked) })
     }
 
     /// Looks at all servers. With an intent, also at what it moved aside.
@@ -81,9 +99,9 @@ impl<'a> Servers<'a> {
         Ok(seen.collect())
     }
 
-    /// The servers of the inventory.
-    pub(super) fn hosts(&self) -> &[&'a Host] {
-        &self.hosts
+    /// Returns the servers that take part in `intent`.
+    pub(super) fn taking_part(&mut self, intent: &Intent) -> impl Iterator<Item = &mut Server> {
+        self.reached.iter_mut().filter(|server| intent.servers.contains(&server.name))
     }
 
     /// The names of K3s's members of before: those that are there when it begins, or, when one that ended
@@ -231,9 +249,50 @@ impl Server {
         format!("{}/{below}", self.place.layout.data_dir)
     }
 
+    /// Whether the server runs a member of the store.
+    pub(super) fn keeps_store(&self) -> bool {
+        let is_disabled = self.installed().is_some_and(|installed| installed.is_on("disable-etcd"));
+        !is_disabled && self.place.k3s.as_ref().is_none_or(|node| node.duties.store)
+    }
+
+    /// Returns what is at `path`, following links.
+    pub(super) async fn path(&mut self, path: String) -> Result<Option<PathFacts>, Failure> {
+        match self.read(vec![Read::Path { path, follow: true, hash: false }]).await?.pop() {
+            Some(Observed::Path(found)) => Ok(found),
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) async fn exists(&mut self, path: String) -> Result<bool, Failure> {
+        Ok(self.path(path).await?.is_some())
+    }
+
+    /// Returns the content of a small file.
+    pub(super) async fn file(&mut self, path: String) -> Result<Option<Bytes>, Failure> {
+        match self.read(vec![Read::File { path, bytes_max: FILE_BYTES_MAX }]).await?.pop() {
+            Some(Observed::File(content)) => Ok(content),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the token in a file, if the file exists and has one.
+    pub(super) async fn token_in(&mut self, path: String) -> Result<Option<Token>, Failure> {
+        let content = self.file(path).await?;
+        Ok(content.and_then(|content| Token::parse(std::str::from_utf8(&content).ok()?).ok()))
+    }
+
+    /// Reads the facts again, after a playbook has installed or configured the node.
+    pub(super) async fn refresh_facts(&mut self) -> Result<(), Failure> {
+        if let Some(Observed::Facts(facts)) = self.read(vec![Read::Facts]).await?.pop() {
+            self.facts = *facts;
+        }
+        Ok(())
+    }
+
     async fn look(&mut self, intent: Option<&Intent>) -> Result<Seen, Failure> {
-        let file = |path| Read::File { path, bytes_max: FENCE_BYTES_MAX };
-        let reads = vec![
+        let stamp = intent.and_then(|intent| intent.id.split('-').next());
+        let file = |path| Read::File { path, bytes_max: FILE_BYTES_MAX };
+        let mut reads = vec![
             file(self.data(FENCE)),
             file(self.data(RESTORED)),
             self.place.disk_read(),
@@ -241,6 +300,10 @@ impl Server {
             Read::Service { name: self.place.layout.service.clone() },
             Read::Directory { path: self.data("server/db") },
         ];
+        if let Some(stamp) = stamp.filter(|_| self.place.k3s.is_some()) {
+            let path = self.data(&super::k3s::backup_directory(stamp));
+            reads.push(Read::Path { path, follow: false, hash: false });
+        }
         let mut seen = Seen { name: self.name.clone(), reachable: true, ..Seen::default() };
         for (place, observed) in self.read(reads).await?.into_iter().enumerate() {
             match (place, observed) {
@@ -260,10 +323,9 @@ impl Server {
                     seen.running = service.active || service.starting;
                 }
                 (_, Observed::Names(Some(names))) => {
-                    let stamp = intent.and_then(|intent| intent.id.split('-').next());
-                    seen.aside =
-                        stamp.is_some_and(|stamp| names.iter().any(|name| *name == aside(stamp)));
+                    seen.aside = stamp.is_some_and(|stamp| names.contains(&aside(stamp)));
                 }
+                (_, Observed::Path(Some(_))) => seen.aside = true,
                 _ => {}
             }
         }

@@ -8,19 +8,23 @@ mod after;
 mod check;
 mod drive;
 mod hosts;
+mod join;
 mod k3s;
 mod source;
+mod token;
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use super::snapshot::{SnapshotSettings, settings};
+use super::snapshot::{BundleKey, SnapshotSettings, settings};
 use super::work::Work;
 use super::{ask, target};
 use crate::cluster::fence::{Fence, Operation, Stage};
+use crate::cluster::k3s::token::short_hash;
 use crate::cluster::layout::Distribution;
 use crate::cluster::restore::{self, Intent, Seen, Step};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
+use crate::pki::Token;
 use crate::run::VerbLock;
 use hosts::Servers;
 use source::Chosen;
@@ -32,6 +36,7 @@ Examples:
   k3sup-rs restore --snapshot latest              the newest snapshot on any server or in S3
   k3sup-rs restore --snapshot on-demand-server1-1790000000
   k3sup-rs restore --snapshot ./snapshot.db       a file of this machine
+  k3sup-rs restore --snapshot backup.age --identity key.txt    a bundle from `snapshot fetch`
   k3sup-rs restore --snapshot s3://bucket/folder/on-demand-server1-1790000000
   k3sup-rs restore --snapshot latest --check      the checks and the plan; nothing is touched
   k3sup-rs restore --resume                       go on with one that did not end
@@ -41,7 +46,7 @@ Everything that can be checked is checked while the cluster still runs. Then eve
 stopped, one is restored, and the others join it with empty hands. Old data is moved aside on each
 server (server/db/etcd-old-*) and never removed.")]
 pub struct Args {
-    /// Name of a snapshot on a server or in S3, a file of this machine, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    /// Name of a snapshot on a server or in S3, a snapshot or bundle on this machine, `s3://BUCKET/FOLDER/NAME`, or `latest`
     #[arg(long, short, value_name = "NAME|FILE|S3-URL|latest", required_unless_present_any = ["resume", "rollback"])]
     pub snapshot: Option<String>,
     /// The server that is restored first [default: the one that has the snapshot, or the first one]
@@ -51,11 +56,14 @@ pub struct Args {
     #[arg(long, value_name = "SERVER")]
     pub leave_out: Vec<String>,
     /// Go on with a restore that did not end, and take in servers that came back with old data
-    #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to"])]
+    #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to", "identity", "passphrase_file"])]
     pub resume: bool,
     /// Bring back what was there before the last restore
-    #[arg(long, conflicts_with_all = ["snapshot", "to"])]
+    #[arg(long, conflicts_with_all = ["snapshot", "to", "identity", "passphrase_file"])]
     pub rollback: bool,
+    /// The key of a bundle
+    #[command(flatten)]
+    pub key: BundleKey,
     /// How to run
     #[command(flatten)]
     pub run: RunArgs,
@@ -150,7 +158,19 @@ impl<'a> Verb<'a> {
         if steps.is_empty() {
             return output::line("nothing is left to be done");
         }
-        self.show(intent, &steps, notes)?;
+        let (fence, token) = self.fence(&mut servers, seen, intent, chosen).await?;
+        let mut notes = notes.to_vec();
+        if intent.operation == Operation::Restore
+            && fence.past_token_hash.is_some()
+            && fence.past_token_hash != fence.token_hash
+        {
+            notes.push(
+                "the snapshot has another token than the cluster: all nodes return to the snapshot's token and \
+                 CAs; if those were replaced because they leaked, rotate them again afterwards"
+                    .to_owned(),
+            );
+        }
+        self.show(intent, &steps, &notes)?;
         if self.args.check {
             return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));
         }
@@ -163,51 +183,80 @@ impl<'a> Verb<'a> {
         };
         let (file, steal) = (&self.args.inventory, self.args.break_lock);
         let mut work = Work::begin(&what, file, &self.inventory, steal)?;
-        let done = self.carry_out(&mut servers, &mut work, seen, intent, chosen).await;
+        let drive = drive::Drive { verb: self, intent, fence, token };
+        let done = self.carry_out(drive, &mut servers, &mut work, seen, chosen).await;
         servers.unlock().await;
         work.end(done)?;
+        let had_data = |host: &Seen| host.disk.is_some() || host.aside;
         let what = match intent.operation {
             Operation::Rollback => "what was there before is back".to_owned(),
+            _ if !seen.iter().any(had_data) => "done".to_owned(),
             _ => format!(
-                "done; the old data is in server/db/etcd-old-{} on each server",
+                "done; the old data is in server/db/etcd-old-{} on each server that had data",
                 intent.id.split('-').next().unwrap_or_default()
             ),
         };
         if self.args.output == Format::Text { output::line(&what) } else { Ok(()) }
     }
 
-    /// The fence as all servers get it; what an earlier run wrote into it stays.
-    fn fence(
-        intent: &Intent,
+    /// Returns the fence that all servers get, and the token that the cluster has in the end. What an earlier run
+    /// wrote into the fence stays.
+    async fn fence(
+        &self,
+        servers: &mut Servers<'_>,
         seen: &[Seen],
-        (past, k3s): (Vec<String>, Option<String>),
-        (snapshot, path): (String, String),
-    ) -> Fence {
-        let known = seen
+        intent: &Intent,
+        chosen: Option<&Chosen>,
+    ) -> Result<(Fence, Token), Failure> {
+        let is_ours = |fence: &&Fence| fence.restore_id == intent.id;
+        let unfinished = seen.iter().filter_map(|host| host.fence.as_ref()).find(is_ours).cloned();
+        let finished = servers
+            .reached
             .iter()
-            .filter_map(|host| host.fence.as_ref())
-            .find(|fence| fence.restore_id == intent.id)
+            .filter_map(|server| server.restored.as_ref())
+            .find(is_ours)
             .cloned();
-        let superseded = seen
-            .iter()
-            .filter_map(|host| host.disk.as_ref())
-            .flat_map(|disk| disk.supersedes.iter().cloned().chain([disk.cluster_id.clone()]));
-        let before = known.unwrap_or_else(|| Fence {
-            snapshot,
-            path,
-            since_unix_s: target::now_unix_s(),
-            supersedes: superseded.filter(|id| !id.is_empty()).collect(),
-            past,
-            k3s,
-            ..Fence::default()
-        });
+        let (token, past_token_hash) = if let Some(fence) =
+            unfinished.as_ref().or(finished.as_ref())
+        {
+            (token::of_fence(self, servers, intent, fence).await?, fence.past_token_hash.clone())
+        } else {
+            let current = token::current(self, servers, &intent.first).await?;
+            let hash = current.as_ref().map(|token| short_hash(&token.password));
+            match chosen {
+                Some(chosen) => {
+                    let bundled = chosen.bundled_token.as_ref();
+                    (token::of_snapshot(self, servers, &chosen.view, bundled).await?, hash)
+                }
+                None => (current, hash),
+            }
+        };
+        let token = token.map_or_else(token::generate, Ok)?;
+        let before = if let Some(fence) = unfinished {
+            fence
+        } else {
+            let disks = seen.iter().filter_map(|host| host.disk.as_ref());
+            let superseded = disks
+                .flat_map(|disk| disk.supersedes.iter().cloned().chain([disk.cluster_id.clone()]));
+            let has_data = seen.iter().any(|host| host.disk.is_some());
+            Fence {
+                snapshot: chosen.map(|chosen| chosen.said.clone()).unwrap_or_default(),
+                since_unix_s: target::now_unix_s(),
+                supersedes: superseded.filter(|id| !id.is_empty()).collect(),
+                past: if self.is_k3s() { servers.past(intent, seen) } else { Vec::new() },
+                k3s: if self.is_k3s() && has_data { servers.k3s_version().await } else { None },
+                token_hash: Some(short_hash(&token.password)),
+                past_token_hash,
+                ..Fence::default()
+            }
+        };
         let reason = match intent.operation {
             Operation::Rollback => "a restore is being undone",
             Operation::Recover => "a lost quorum is being recovered",
             Operation::Restore | Operation::Superseded => "the cluster is being restored",
         };
         let before = Fence { reason: reason.to_owned(), by: VerbLock::owner(), ..before };
-        restore::fence_of(intent, Stage::Closed, &before)
+        Ok((restore::fence_of(intent, Stage::Closed, &before), token))
     }
 
     fn halted(halt: &restore::Halt, begun: bool) -> Failure {
@@ -253,8 +302,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if let Some(intent) = left {
         return go_on(&verb, servers, intent, wanted).await;
     }
-    let (chosen, first) = source::choose(&verb, &mut servers, wanted, args.to.as_deref()).await?;
-    let mut notes = check::before(&verb, &mut servers, &seen, Some(&chosen)).await?;
+    let (chosen, first) =
+        source::choose(&verb, &mut servers, wanted, args.to.as_deref(), &args.key).await?;
+    let mut notes = check::before(&verb, &mut servers, &seen, &first, Some(&chosen)).await?;
     let intent = verb.intent(Operation::Restore, first, &seen, &now)?;
     notes.insert(0, chosen.words());
     let question = format!(
@@ -307,7 +357,7 @@ async fn rollback(
     let intent = restore::undo(verb.without_left_out(intent), &seen);
     let seen = servers.look(Some(&intent)).await?;
     if verb.is_k3s() {
-        k3s::check_way_back(&mut servers).await?;
+        k3s::versions::check_way_back(verb, &mut servers, &seen).await?;
     }
     let notes = [format!("undoing {}", intent.id)];
     let question = "Bring the old data back? What was written since the restore is moved aside.";
@@ -333,7 +383,7 @@ pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
     }
     let (first, mut notes) =
         check::furthest(&verb, &mut servers, &seen, args.from.as_deref()).await?;
-    notes.extend(check::before(&verb, &mut servers, &seen, None).await?);
+    notes.extend(check::before(&verb, &mut servers, &seen, &first, None).await?);
     let intent = verb.intent(Operation::Recover, first, &seen, &now)?;
     let question = format!(
         "Make {} the first server of a new cluster? What only the other servers know is gone (their \
@@ -346,7 +396,9 @@ pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
 impl Verb<'_> {
     /// Where a server has its snapshots.
     fn snapshot_dir(&self, server: &hosts::Server) -> String {
-        let said = self.snapshots.dir.clone();
+        let installed =
+            server.installed().and_then(|installed| installed.setting("etcd-snapshot-dir"));
+        let said = self.snapshots.dir.clone().or(installed.map(str::to_owned));
         said.unwrap_or_else(|| server.data("server/db/snapshots"))
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::super::output;
+use super::super::snapshot::BundleKey;
 use super::Verb;
 use super::hosts::{Server, Servers};
 use crate::cluster::snapshots::{SnapshotFormat, SnapshotView, check_file_name, is_safety};
@@ -13,6 +14,7 @@ use crate::node::config::S3Config;
 use crate::node::snapshots::inspect::inspect;
 use crate::node::snapshots::s3::Bucket;
 use crate::protocol::{Observed, Read};
+use crate::secret::Secret;
 
 /// A snapshot that was read to its end.
 pub(super) struct Chosen {
@@ -24,6 +26,8 @@ pub(super) struct Chosen {
     pub(super) path: String,
     /// Where it is on this machine.
     pub(super) local: Option<PathBuf>,
+    /// The token that came with it in a bundle.
+    pub(super) bundled_token: Option<Secret>,
     /// What was fetched is there as long as this is.
     _scratch: Option<TempDir>,
 }
@@ -57,8 +61,9 @@ pub(super) async fn choose(
     servers: &mut Servers<'_>,
     wanted: &str,
     to: Option<&str>,
+    key: &BundleKey,
 ) -> Result<(Chosen, String), Failure> {
-    let usable = |server: &&Server| !verb.is_left_out(&server.name);
+    let usable = |server: &&Server| !verb.is_left_out(&server.name) && server.keeps_store();
     let some = servers.reached.iter().find(usable).map(|server| server.name.clone());
     let first = to.map(str::to_owned).or(some);
     let first =
@@ -66,14 +71,17 @@ pub(super) async fn choose(
     if verb.inventory.servers().all(|host| host.name != first) || verb.is_left_out(&first) {
         return Err(bad(format!("{first} is no server that takes part")));
     }
+    if Path::new(wanted).is_file() {
+        return local_file(verb, wanted, key).map(|chosen| (chosen, first));
+    }
+    if key.is_given() {
+        return Err(bad(format!(
+            "--passphrase-file and --identity decrypt a bundle on this machine, and there is no file {wanted}"
+        )));
+    }
     if let Some(path) = wanted.strip_prefix("s3://") {
         let (bucket, name) = named_bucket(verb, path)?;
         return fetched(verb, wanted, &bucket, name).await.map(|chosen| (chosen, first));
-    }
-    let file = Path::new(wanted);
-    if file.is_file() {
-        let said = std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-        return read_here(verb, wanted, said, None).map(|chosen| (chosen, first));
     }
     let bucket = verb.snapshots.s3.as_ref().map(Bucket::open).transpose();
     let bucket = bucket.map_err(|error| bad(chain(&error)))?;
@@ -89,10 +97,48 @@ pub(super) async fn choose(
                 return Err(bad(format!("{server}: {path} is gone")));
             };
             let said = wanted.to_owned();
-            let chosen = Chosen { said, view: *view, path, local: None, _scratch: None };
+            let chosen = Chosen {
+                said,
+                view: *view,
+                path,
+                local: None,
+                bundled_token: None,
+                _scratch: None,
+            };
             sound(verb, chosen).map(|chosen| (chosen, server))
         }
     }
+}
+
+fn scratch_directory() -> Result<TempDir, Failure> {
+    tempfile::tempdir().map_err(|error| bad(format!("{}: {error}", std::env::temp_dir().display())))
+}
+
+/// Reads a snapshot or a bundle on this machine.
+fn local_file(verb: &Verb<'_>, wanted: &str, key: &BundleKey) -> Result<Chosen, Failure> {
+    let file = std::fs::canonicalize(wanted).unwrap_or_else(|_| wanted.into());
+    let scratch = scratch_directory()?;
+    let opened = key.open(&file, scratch.path());
+    let (path, manifest) =
+        opened.map_err(|failure| failure.hint("nothing was stopped or changed"))?;
+    let mut chosen = read_here(verb, wanted, path, scratch)?;
+    match manifest {
+        Some(manifest) => {
+            let name = manifest.snapshot.name;
+            check_file_name(&name)
+                .map_err(|why| bad(format!("{wanted}: the name `{name}` {why}")))?;
+            chosen.view.name = name;
+            chosen.view.created_unix_s = manifest.snapshot.created_unix_s;
+            chosen.bundled_token = manifest.token.map(|token| token.0);
+        }
+        None if key.is_given() => {
+            output::error(&format!(
+                "warning: {wanted} is not encrypted, so no passphrase or identity is needed"
+            ));
+        }
+        None => {}
+    }
+    Ok(chosen)
 }
 
 /// The bucket and the name in `BUCKET/FOLDER/NAME`. Endpoint and keys are the inventory's.
@@ -117,13 +163,11 @@ async fn fetched(
     bucket: &Bucket,
     name: &str,
 ) -> Result<Chosen, Failure> {
-    let scratch = tempfile::tempdir();
-    let scratch =
-        scratch.map_err(|error| bad(format!("{}: {error}", std::env::temp_dir().display())))?;
+    let scratch = scratch_directory()?;
     check_file_name(name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
     let here = scratch.path().join(name);
     bucket.download(name, &here).await.map_err(|error| bad(chain(&error)))?;
-    read_here(verb, wanted, here, Some(scratch))
+    read_here(verb, wanted, here, scratch)
 }
 
 /// Reads a file of this machine to its end.
@@ -131,12 +175,22 @@ fn read_here(
     verb: &Verb<'_>,
     wanted: &str,
     file: PathBuf,
-    scratch: Option<TempDir>,
+    scratch: TempDir,
 ) -> Result<Chosen, Failure> {
     let view = inspect(&file).map_err(|error| bad(format!("{wanted}: {error}")))?;
     let said = wanted.to_owned();
     let path = String::new();
-    sound(verb, Chosen { said, view, path, local: Some(file), _scratch: scratch })
+    sound(
+        verb,
+        Chosen {
+            said,
+            view,
+            path,
+            local: Some(file),
+            bundled_token: None,
+            _scratch: Some(scratch),
+        },
+    )
 }
 
 /// Refuses what is damaged or of something else.

@@ -94,6 +94,8 @@ def kubectl(args: list[str]) -> None:
         elif rest[:1] == ["delete"] and rest[1] in ("cronjobs,jobs", "addons.k3s.cattle.io"):
             cluster["deleted"] = cluster.get("deleted", []) + [[arg for arg in args if arg in rest or arg.startswith("--selector")]]
             print(f"{rest[1]} deleted")
+        elif rest[:2] == ["delete", "pods"] and "--all-namespaces" in args:
+            print("No resources found")
         elif rest[:2] == ["create", "configmap"]:
             cluster.setdefault("configmaps", []).append(rest[2])
             grow_logs(state, cluster)

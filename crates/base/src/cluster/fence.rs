@@ -80,6 +80,12 @@ pub struct Fence {
     /// For K3s: the version that the servers had, to which the old data belongs.
     #[serde(default)]
     pub k3s: Option<String>,
+    /// The short hash of the token that the restored cluster has, by which a resumed restore finds that token.
+    #[serde(default)]
+    pub token_hash: Option<String>,
+    /// The short hash of the token that the cluster had before, by which a rollback finds that token.
+    #[serde(default)]
+    pub past_token_hash: Option<String>,
 }
 
 impl Fence {

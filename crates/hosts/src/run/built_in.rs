@@ -45,6 +45,7 @@ built_in![
     "playbooks/k3s/server-config.yml",
     "playbooks/k3s/step-back.yml",
     "playbooks/k3s/restart.yml",
+    "playbooks/k3s/restore-agent.yml",
     "playbooks/k3s/restore.yml",
     "playbooks/k3s/s3-secret.yml",
     "playbooks/k3s/secrets-encrypt-agree.yml",

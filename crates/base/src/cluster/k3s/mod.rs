@@ -9,4 +9,5 @@ pub mod flags;
 pub mod installed;
 pub mod kubeconfig;
 pub mod log;
+pub mod reset;
 pub mod token;

@@ -29,7 +29,7 @@ pub(super) fn endpoint(installed: &Installed) -> Option<&str> {
     (!endpoint.starts_with("sqlite")).then_some(endpoint)
 }
 
-/// The variables `k3s_kept`, `k3s_settings`, `k3s_has_agent_token`, `k3s_command` and `k3s_environment` of a host.
+/// The variables `k3s_kept`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`, `k3s_command` and `k3s_environment` of a host.
 pub(super) fn vars(kept: Option<&Installed>) -> BTreeMap<String, Var> {
     let Some(kept) = kept else {
         return BTreeMap::from([("k3s_kept".to_owned(), Var::Plain(false.into()))]);
@@ -54,6 +54,7 @@ pub(super) fn vars(kept: Option<&Installed>) -> BTreeMap<String, Var> {
     BTreeMap::from([
         ("k3s_has_agent_token".to_owned(), Var::Plain(has_agent_token.into())),
         ("k3s_kept".to_owned(), Var::Plain(true.into())),
+        ("k3s_server_url".to_owned(), Var::data(json!(kept.setting("server")), false)),
         ("k3s_settings".to_owned(), Var::data(json!(settings), secret)),
         ("k3s_command".to_owned(), Var::data(command, flags_secret)),
         ("k3s_environment".to_owned(), Var::data(file(&kept.environment), true)),

@@ -1,0 +1,179 @@
+//! What must hold on each K3s server before any of them is stopped. Everything is taken from the installed settings.
+
+use super::super::hosts::{Server, Servers};
+use super::super::{Verb, check::refused};
+use crate::cluster::k3s::installed::Installed;
+use crate::cluster::restore::Seen;
+use crate::cluster::view::Datastore;
+use crate::error::Failure;
+use crate::protocol::{Observed, Read};
+use crate::run::address::said;
+use crate::template::Engine;
+use crate::yaml;
+
+/// Checks all servers, and reports every problem at once.
+pub(in super::super) async fn servers(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    seen: &[Seen],
+) -> Result<(), Failure> {
+    supported(verb, servers, seen)?;
+    let mut problems = Vec::new();
+    for server in &mut servers.reached {
+        let node_ip = verb
+            .inventory
+            .host(&server.name)
+            .and_then(|host| said(&Engine::new(), &host.vars, "node_ip"));
+        let mut found = settings_problems(server, node_ip.as_deref());
+        found.extend(file_problems(server).await?);
+        found.extend(directory_problems(server).await?);
+        problems.extend(found.into_iter().map(|problem| format!("{}: {problem}", server.name)));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(refused(problems.join("\n"))) }
+}
+
+/// Checks that `server` can be the one that is reset. A recovery (`needs_service`) does not install K3s.
+pub(in super::super) fn first_server(server: &Server, needs_service: bool) -> Result<(), Failure> {
+    if !server.keeps_store() {
+        return Err(refused(format!("{} runs no etcd member, so it cannot be reset", server.name))
+            .hint("name another server with --to"));
+    }
+    if needs_service && server.installed().is_none() {
+        return Err(refused(format!(
+            "{} has the data, but no K3s service is installed",
+            server.name
+        ))
+        .hint("`k3sup-rs up` installs it; then run `k3sup-rs recover` again"));
+    }
+    Ok(())
+}
+
+/// Returns the warning for a server that is left out.
+pub(in super::super) fn left_out(server: &str) -> String {
+    format!(
+        "{server} is left out and not fenced, and K3s does not notice by itself that its data is of the \
+         past: should it come back, keep K3s from starting there and run `k3sup-rs up`; two of three \
+         servers with old data would be the old cluster"
+    )
+}
+
+/// A restore needs embedded etcd, and systemd for the fence.
+fn supported(verb: &Verb<'_>, servers: &Servers<'_>, seen: &[Seen]) -> Result<(), Failure> {
+    if let Some(server) =
+        servers.reached.iter().find(|server| server.facts.service_manager == "openrc")
+    {
+        let message = format!("{}: OpenRC cannot keep K3s from being started", server.name);
+        return Err(refused(message).hint("use K3s's own `k3s server --cluster-reset` there"));
+    }
+    let endpoint = |installed: &Installed| {
+        installed
+            .setting("datastore-endpoint")
+            .is_some_and(|endpoint| !endpoint.starts_with("sqlite"))
+    };
+    let mut hosts = verb.inventory.servers();
+    if servers.reached.iter().filter_map(Server::installed).any(endpoint)
+        || hosts.any(|host| said(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
+    {
+        return Err(refused(
+            "the cluster's data is in an external datastore: restore that one".to_owned(),
+        ));
+    }
+    let is_other =
+        |host: &&Seen| host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd);
+    match seen.iter().find(is_other) {
+        Some(host) => Err(refused(format!("{}: its data is not in etcd", host.name))
+            .hint("`k3sup-rs up` brings a single server's SQLite to etcd")),
+        None => Ok(()),
+    }
+}
+
+/// Returns the settings with which the service could not start, or would not use the restored data.
+fn settings_problems(server: &Server, inventory_address: Option<&str>) -> Vec<String> {
+    let mut problems = Vec::new();
+    let installed = server.installed();
+    let data_dir = &server.place.layout.data_dir;
+    if let Some(set) = installed.and_then(Installed::data_dir)
+        && set.trim_end_matches('/') != data_dir.trim_end_matches('/')
+    {
+        problems.push(format!(
+            "`data-dir` is {set}, but k3sup-rs installed this server with {data_dir}; mount the disk there instead"
+        ));
+    }
+    // K3s binds etcd to the first node address (`pkg/cli/server/server.go`, `PrivateIP`). The configuration of a
+    // server that k3sup-rs installed is written again from the inventory.
+    let set = installed
+        .filter(|installed| !installed.is_own)
+        .and_then(|installed| installed.settings.get("node-ip"));
+    let address = set.and_then(|values| values.first()?.split(',').next()).or(inventory_address);
+    let parse = |text: &str| text.trim().parse::<std::net::IpAddr>().ok();
+    if let Some(address) = address.and_then(parse)
+        && !address.is_loopback()
+        && !server.facts.addresses.iter().any(|own| parse(own) == Some(address))
+    {
+        problems.push(format!(
+            "the node address {address} is not an address of this host ({}); correct `node-ip`, or bring its interface up",
+            server.facts.addresses.join(", ")
+        ));
+    }
+    problems
+}
+
+/// Returns the files that the service needs and could not use.
+async fn file_problems(server: &mut Server) -> Result<Vec<String>, Failure> {
+    let Some(installed) = server.installed().cloned() else { return Ok(Vec::new()) };
+    let mut problems = Vec::new();
+    if !installed.is_own && server.k3s_version().await.is_none() {
+        problems.push(format!("`{} --version` fails; reinstall the binary", installed.binary));
+    }
+    // K3s waits for a missing token file for ever (`pkg/util/file.go`, `ReadFile`).
+    for setting in ["token-file", "agent-token-file"] {
+        if let Some(path) = installed.setting(setting).filter(|_| !installed.is_own)
+            && !server.exists(path.to_owned()).await?
+        {
+            problems.push(format!("`{setting}` is {path}, which does not exist"));
+        }
+    }
+    let pattern = format!("{}.d/*.y*ml", installed.config_file);
+    let mut paths = vec![installed.config_file];
+    if let Some(Observed::Names(Some(drop_ins))) =
+        server.read(vec![Read::Glob { pattern }]).await?.pop()
+    {
+        paths.extend(drop_ins);
+    }
+    for path in paths {
+        let Some(text) = server.file(path.clone()).await? else { continue };
+        // The parser's message may quote a line with a token, so only the file is named.
+        if yaml::parse(&path, &String::from_utf8_lossy(&text)).is_err() {
+            problems.push(format!(
+                "{path} is not valid YAML, or has a key twice; correct it so that K3s can start"
+            ));
+        }
+    }
+    Ok(problems)
+}
+
+/// Returns the directories that the restore could not write to or rename.
+async fn directory_problems(server: &mut Server) -> Result<Vec<String>, Failure> {
+    let mut problems = Vec::new();
+    let layout = server.place.layout.clone();
+    for path in [layout.config_dir, layout.unit_dir] {
+        if let Some(Observed::Space { writable: Err(why), .. }) =
+            server.read(vec![Read::Space { path: path.clone() }]).await?.pop()
+        {
+            problems.push(format!("cannot write to {path}: {why}"));
+        }
+    }
+    for (parent, entry) in [("server/db", "etcd"), ("server", "tls"), ("server", "cred")] {
+        let path = server.data(&format!("{parent}/{entry}"));
+        if let Some(inner) = server.path(path.clone()).await?
+            && let Some(outer) = server.path(server.data(parent)).await?
+            && inner.inode.device != outer.inode.device
+        {
+            problems.push(format!(
+                "{path} is a file system of its own, so it cannot be moved aside; mount the disk at {} instead",
+                server.data(parent)
+            ));
+        }
+    }
+    Ok(problems)
+}

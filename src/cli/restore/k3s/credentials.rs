@@ -1,0 +1,218 @@
+//! The certificates, keys and token of a K3s server during a restore.
+//!
+//! K3s keeps them both in the store and in `server/tls` and `server/cred`, and refuses to start when a file differs
+//! from the store and is newer (`pkg/cluster/bootstrap.go`, `ReconcileBootstrapData`, since October 2021). After a
+//! token, CA or key rotation that is true for an earlier snapshot, so the files are replaced together with the store.
+
+use bytes::Bytes;
+
+use super::super::hosts::{Server, put};
+use crate::cluster::k3s::installed::{Installed, without_flags};
+use crate::error::Failure;
+use crate::pki::Token;
+use crate::protocol::{Change, FileContent, Observed, Read};
+use crate::secret::Secret;
+
+/// The entries of the `server` directory that belong to the store's contents.
+const ENTRIES: [&str; 5] = ["tls", "cred", "token", "node-token", "agent-token"];
+
+/// The files in `server/cred` with the keys that encrypt Secrets.
+const ENCRYPTION_FILES: [&str; 2] = ["encryption-config.json", "encryption-state.json"];
+
+/// Copies the entries that exist into the new directory `$1`, atomically and with their modification times.
+const BACK_UP: &str = r#"backup=$1; shift
+rm -rf "$backup.part"; mkdir -m 700 "$backup.part"
+for entry; do if [ -e "$entry" ] || [ -L "$entry" ]; then cp -a "$entry" "$backup.part/"; fi; done
+sync -f "$backup.part"; mv "$backup.part" "$backup""#;
+
+/// Replaces the entries with those in the directory `$1`, which is removed last so that this can be repeated.
+const PUT_BACK: &str = r#"backup=$1; shift
+for entry; do
+  rm -rf "$entry"
+  if [ -e "$backup/$entry" ] || [ -L "$backup/$entry" ]; then cp -a "$backup/$entry" .; fi
+done
+sync -f .; rm -rf "$backup.part"; mv "$backup" "$backup.part"; rm -rf "$backup.part""#;
+
+/// Returns the directory, below the data directory, with a server's credentials from before the restore `stamp`.
+pub(in super::super) fn backup_directory(stamp: &str) -> String {
+    format!("server/credentials-old-{stamp}")
+}
+
+impl Server {
+    async fn has_backup(&mut self, stamp: &str) -> Result<bool, Failure> {
+        self.exists(self.data(&backup_directory(stamp))).await
+    }
+
+    /// Returns the second name that the binary has until the restore `stamp` ends.
+    pub(in super::super) fn binary_backup(&self, stamp: &str) -> String {
+        format!("{}.old-{stamp}", self.place.layout.binary)
+    }
+
+    /// Saves the credentials and the binary for a rollback, unless that was done already. An empty host gets an
+    /// empty backup, so that a rollback makes it empty again.
+    pub(super) async fn back_up(&mut self, stamp: &str) -> Result<(), Failure> {
+        if self.has_backup(stamp).await? {
+            return Ok(());
+        }
+        let target = self.place.layout.binary.clone();
+        // This fails only where there is no binary, or where a restore cannot replace it either.
+        let _ =
+            self.change(vec![Change::HardLink { path: self.binary_backup(stamp), target }]).await;
+        let backup = self.data(&backup_directory(stamp));
+        self.script(BACK_UP, &[&[backup.as_str()], &ENTRIES[..]].concat()).await
+    }
+
+    /// Undoes all changes to the credentials and the binary since [`Self::back_up`]. Returns whether there was a
+    /// backup.
+    pub(super) async fn put_backup_back(&mut self, stamp: &str) -> Result<bool, Failure> {
+        if !self.has_backup(stamp).await? {
+            return Ok(false);
+        }
+        let (path, target) = (self.place.layout.binary.clone(), self.binary_backup(stamp));
+        if self.exists(target.clone()).await? {
+            self.change(vec![Change::HardLink { path, target }]).await?;
+        }
+        let backup = self.data(&backup_directory(stamp));
+        self.script(PUT_BACK, &[&[backup.as_str()], &ENTRIES[..]].concat()).await?;
+        Ok(true)
+    }
+
+    /// Removes the credentials of a server that is going to join: it receives those of the cluster.
+    pub(super) async fn remove_credentials(&mut self) -> Result<(), Failure> {
+        let remove = |entry| Change::Remove { path: self.data(&format!("server/{entry}")) };
+        self.change(ENTRIES.map(remove).to_vec()).await.map(drop)
+    }
+
+    /// Reads the keys that encrypt Secrets, by file name. There are none if encryption is off.
+    pub(super) async fn encryption_files(&mut self) -> Result<Vec<(&'static str, Bytes)>, Failure> {
+        let mut files = Vec::new();
+        for name in ENCRYPTION_FILES {
+            let content = self.file(self.data(&format!("server/cred/{name}"))).await?;
+            files.extend(content.map(|content| (name, content)));
+        }
+        Ok(files)
+    }
+
+    /// Gives a joining server the first server's encryption keys. A snapshot from before encryption was enabled has
+    /// none, and each server would generate its own (`pkg/daemons/control/deps/deps.go`). The files are dated
+    /// 1970, so keys in the snapshot take precedence.
+    pub(super) async fn write_encryption_files(
+        &mut self,
+        files: &[(&str, Bytes)],
+    ) -> Result<(), Failure> {
+        let directory = self.data("server/cred");
+        let mut changes = Vec::new();
+        for (name, content) in files {
+            let path = format!("{directory}/{name}");
+            changes.extend([
+                Change::MakeDirectory {
+                    path: directory.clone(),
+                    mode: 0o700,
+                    owner: None,
+                    group: None,
+                },
+                put(path.clone(), FileContent::Bytes(content.clone())),
+                Change::SetTimes { path, accessed: None, modified: Some(1) },
+            ]);
+        }
+        self.change(changes).await.map(drop)
+    }
+
+    /// Whether the token or the CA differs from the one before the restore `stamp`, or may differ.
+    pub(in super::super) async fn has_new_credentials(
+        &mut self,
+        stamp: &str,
+    ) -> Result<bool, Failure> {
+        let before =
+            self.token_in(self.data(&format!("{}/token", backup_directory(stamp)))).await?;
+        Ok(before.is_none() || before != self.token_in(self.data("server/token")).await?)
+    }
+
+    /// Makes the next start of the service succeed with the data that it has now.
+    ///
+    /// A server that `joins` another one gets that URL first: with `cluster-init` and no data it would create a
+    /// second cluster if its host rebooted. Any other server is only changed if its token is wrong.
+    pub(in super::super) async fn configure_start(
+        &mut self,
+        password: &Secret,
+        joins: Option<&str>,
+    ) -> Result<(), Failure> {
+        let Some(installed) = self.installed().cloned() else { return Ok(()) };
+        if joins.is_none() && self.has_token(&installed, password).await? {
+            return Ok(());
+        }
+        let token_file = self.place.layout.token_file.clone();
+        let drop_ins = format!("{}.d", installed.config_file);
+        let text = |path: String, text: String| put(path, FileContent::Bytes(text.into()));
+        let mut changes = Vec::new();
+        if !self.exists(drop_ins.clone()).await? {
+            let path = drop_ins.clone();
+            changes.push(Change::MakeDirectory { path, mode: 0o755, owner: None, group: None });
+        }
+        changes.push(text(token_file.clone(), format!("{}\n", password.expose())));
+        if !installed.is_own {
+            // The same file as that of `token rotate` (playbooks/k3s/token-file.yml).
+            let setting = format!(
+                "# Written by k3sup-rs: the token in the installer's files is an older one.\ntoken-file: {token_file}\n"
+            );
+            changes.push(text(format!("{drop_ins}/zz-k3sup-rs-token.yaml"), setting));
+        }
+        if let Some(url) = joins {
+            let setting = format!(
+                "# Written by k3sup-rs: this server joins a restored cluster.\nserver: {url}\n"
+            );
+            changes.push(text(format!("{drop_ins}/bootstrap.yaml"), setting));
+        }
+        changes.extend(self.without_token_flags(&installed).await?);
+        self.change(changes).await.map(drop)
+    }
+
+    /// Returns the changes that remove token flags from the command line, where they would override the files.
+    async fn without_token_flags(&mut self, installed: &Installed) -> Result<Vec<Change>, Failure> {
+        let (path, command) = &installed.command;
+        let wanted = without_flags(command, &["token".to_owned(), "token-file".to_owned()]);
+        let (Some(file), true) = (self.path(path.clone()).await?, wanted != *command) else {
+            return Ok(Vec::new());
+        };
+        let write = Change::PutFile {
+            path: path.clone(),
+            content: FileContent::Bytes(wanted.into()),
+            mode: file.mode,
+            owner: None,
+            group: None,
+            backup: false,
+            validate: Vec::new(),
+        };
+        Ok(vec![write, Change::ReloadUnits])
+    }
+
+    /// Whether every token that the service may start with has this password and names no other CA than the one on disk.
+    async fn has_token(
+        &mut self,
+        installed: &Installed,
+        password: &Secret,
+    ) -> Result<bool, Failure> {
+        let own_file = self.token_in(self.place.layout.token_file.clone()).await?;
+        if installed.is_own && own_file.is_none() {
+            return Ok(false);
+        }
+        let mut tokens = Vec::from_iter(own_file);
+        tokens.extend(installed.setting("token").and_then(|text| Token::parse(text).ok()));
+        if let Some(path) = installed.setting("token-file") {
+            tokens.extend(self.token_in(path.to_owned()).await?);
+        }
+        if tokens.is_empty() {
+            // Without a configured token, K3s reads the one that it wrote (`pkg/util/token.go`).
+            tokens.extend(self.token_in(self.data("server/token")).await?);
+        }
+        let disk = Read::K3sDisk { data_dir: self.place.layout.data_dir.clone() };
+        let ca_hash = match self.read(vec![disk]).await?.pop() {
+            Some(Observed::Disk(Some(disk))) => disk.ca_hash,
+            _ => None,
+        };
+        let fits = |token: &Token| {
+            token.password == *password && (token.ca_hash.is_none() || token.ca_hash == ca_hash)
+        };
+        Ok(!tokens.is_empty() && tokens.iter().all(fits))
+    }
+}

@@ -1,0 +1,74 @@
+//! The fence of a K3s server. K3s has none of its own, so it is a drop-in with an assertion, which works for any
+//! systemd unit, including one that K3s's installer wrote.
+
+use bytes::Bytes;
+
+use super::super::hosts::Server;
+use super::COMMAND_MS;
+use crate::cluster::fence::{FENCE, Fence, Stage};
+use crate::error::Failure;
+use crate::protocol::{Change, CommandSpec, FileContent};
+
+impl Server {
+    /// The drop-in that keeps K3s from starting.
+    fn drop_in(&self) -> String {
+        format!("{}.d/k3sup-fence.conf", self.place.layout.unit_file)
+    }
+
+    /// Closes the fence: in steps of which the last one says that it is closed.
+    pub(in super::super) async fn close(&mut self, fence: &Fence) -> Result<(), Failure> {
+        if self.place.k3s.is_none() {
+            return self.fence(fence, FENCE).await;
+        }
+        self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
+        let drop_in = self.drop_in();
+        let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
+        let text = format!(
+            "# Written by k3sup-rs, and taken away by it: {}.\n# From the control machine: {}.\n[Unit]\n\
+             AssertPathExists=!{}\n",
+            fence.reason,
+            fence.advice(),
+            self.data(FENCE)
+        );
+        let changes = vec![
+            Change::MakeDirectory {
+                path: directory.unwrap_or_default(),
+                mode: 0o755,
+                owner: None,
+                group: None,
+            },
+            Change::PutFile {
+                path: drop_in,
+                content: FileContent::Bytes(Bytes::from(text)),
+                mode: 0o644,
+                owner: None,
+                group: None,
+                backup: false,
+                validate: Vec::new(),
+            },
+            Change::ReloadUnits,
+        ];
+        self.change(changes).await?;
+        self.fence(fence, FENCE).await
+    }
+
+    /// Opens the fence, likewise.
+    pub(in super::super) async fn open(&mut self, fence: &Fence) -> Result<(), Failure> {
+        if self.place.k3s.is_some() {
+            self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
+            self.remove_drop_in().await?;
+        }
+        self.fence(fence, FENCE).await
+    }
+
+    /// Takes the drop-in away, and its directory when nobody else has something in it.
+    async fn remove_drop_in(&mut self) -> Result<(), Failure> {
+        let drop_in = self.drop_in();
+        let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
+        let argv = vec!["rmdir".to_owned(), directory.unwrap_or_default()];
+        let rmdir = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
+        let changes =
+            vec![Change::Remove { path: drop_in }, Change::Run(rmdir), Change::ReloadUnits];
+        self.change(changes).await.map(drop)
+    }
+}

@@ -1,0 +1,44 @@
+//! The parts of a restore that are specific to K3s.
+
+pub(super) mod check;
+mod credentials;
+mod fence;
+mod nodes;
+mod reset;
+pub(super) mod versions;
+
+use super::hosts::Server;
+use crate::cluster::k3s::installed::Installed;
+use crate::error::Failure;
+use crate::protocol::{CommandSpec, Observed, Read};
+
+pub(super) use credentials::backup_directory;
+
+/// How long a short command on a server may take.
+const COMMAND_MS: u64 = 60_000;
+
+/// How long a copy of a store may take.
+const COPY_MS: u64 = 30 * 60 * 1000;
+
+impl Server {
+    /// Returns the K3s server that is installed on the host, by whomever.
+    pub(super) fn installed(&self) -> Option<&Installed> {
+        self.facts.k3s.iter().find(|installed| installed.is_server)
+    }
+
+    /// Lists a directory below the data directory. One that does not exist is empty.
+    async fn names(&mut self, below: &str) -> Result<Vec<String>, Failure> {
+        match self.read(vec![Read::Directory { path: self.data(below) }]).await?.pop() {
+            Some(Observed::Names(Some(names))) => Ok(names),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Runs a shell script in the `server` directory of the data directory. It stops at the first error.
+    async fn script(&mut self, script: &str, arguments: &[&str]) -> Result<(), Failure> {
+        let words = ["sh", "-ec", script, "sh"].into_iter().chain(arguments.iter().copied());
+        let argv = words.map(str::to_owned).collect();
+        let cwd = Some(self.data("server"));
+        self.command(CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() }).await
+    }
+}

@@ -1,0 +1,264 @@
+//! K3s's own `--cluster-reset`, and its rollback. Whatever the reset would move or change is saved first, under
+//! names that the rollback finds.
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+
+use super::super::drive::{Drive, RESET_MS};
+use super::super::hosts::{Server, Servers, put};
+use super::COMMAND_MS;
+use super::versions::named;
+use crate::cli::target::now_unix_s;
+use crate::cluster::fence::{K3S_MARK, K3sMark, Operation, aside};
+use crate::cluster::k3s::diagnose::{diagnose, telling_lines};
+use crate::cluster::k3s::reset::{ResetCommand, ResetToken};
+use crate::cluster::restore::Seen;
+use crate::error::{ExitCode, Failure};
+use crate::protocol::{Change, CommandSpec, Done, FileContent, Observed, Output, Read};
+use crate::run::Named;
+
+/// What all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
+const DONE: &str = "restart without --cluster-reset flag now";
+
+/// How much of a reset's log is read, in bytes.
+const LOG_BYTES: &str = "60000";
+
+/// How many lines of the log are shown when the reset failed.
+const LOG_LINES: usize = 8;
+
+/// Copies `$1` to `$2` atomically.
+const COPY: &str =
+    r#"rm -rf "$2.part"; cp -a "$1" "$2.part"; sync -f "$2.part"; mv "$2.part" "$2""#;
+
+impl Drive<'_> {
+    /// Returns the path of the copy of the snapshot that K3s restores.
+    fn staged_snapshot(&self, server: &Server) -> String {
+        server.data(&format!("server/db/restored-{}.db", self.fence.stamp()))
+    }
+
+    fn reset_token_file(&self, server: &Server) -> String {
+        server.data(&format!("server/restore-token-{}", self.fence.stamp()))
+    }
+
+    /// Writes the copy of the snapshot that K3s restores, unless it exists, and returns its path.
+    ///
+    /// The copy is not compressed, because K3s of 2026 cannot open a zip archive by its absolute path and older
+    /// versions cannot open one at all. Its revision is the restore's start time in microseconds, which is above every
+    /// revision that a client has seen, even if the cluster is down or was restored from this snapshot before.
+    pub(in super::super) async fn stage_snapshot(
+        &self,
+        server: &mut Server,
+    ) -> Result<String, Failure> {
+        let to = self.staged_snapshot(server);
+        if !server.exists(to.clone()).await? {
+            let by_time =
+                i64::try_from(self.fence.since_unix_s.saturating_mul(1_000_000)).unwrap_or(0);
+            let revision = by_time.max(server.view.as_ref().map_or(0, |view| view.revision * 2));
+            let path = self.fence.path.clone();
+            server.change(vec![Change::BumpSnapshot { path, to: to.clone(), revision }]).await?;
+        }
+        Ok(to)
+    }
+
+    /// Returns the changes that remove the files which only an unfinished restore needs.
+    pub(in super::super) fn remove_temporary_files(&self, server: &Server) -> Vec<Change> {
+        let binary = server.binary_backup(self.fence.stamp());
+        let paths = [self.staged_snapshot(server), self.reset_token_file(server), binary];
+        paths.map(|path| Change::Remove { path }).to_vec()
+    }
+
+    /// Returns the K3s version to install on the first server if neither the inventory nor its data names one.
+    pub(in super::super) async fn version_for_empty_server(
+        &self,
+        server: &mut Server,
+        seen: &[Seen],
+    ) -> Result<Option<String>, Failure> {
+        let has_data = seen.iter().any(|host| host.name == server.name && host.disk.is_some());
+        if has_data && self.fence.k3s.is_some() || named(self.verb, &server.name)? != Named::Nothing
+        {
+            return Ok(None);
+        }
+        let path = self.stage_snapshot(server).await?;
+        Ok(match server.read(vec![Read::Snapshot { path }]).await?.pop() {
+            Some(Observed::Snapshot(Some(view))) => view.k3s,
+            _ => None,
+        })
+    }
+
+    /// Makes a K3s server the only member of a store with the snapshot's data or its own. All servers are fenced and
+    /// stopped. Every part can be repeated; the mark that is written last says that the reset is done.
+    pub(in super::super) async fn reset_k3s(
+        &self,
+        servers: &mut Servers<'_>,
+        seen: &[Seen],
+        name: &str,
+    ) -> Result<(), Failure> {
+        servers.get(name)?.wait_for_earlier_reset().await?;
+        let stamp = self.fence.stamp();
+        try_join_all(servers.taking_part(self.intent).map(|server| server.back_up(stamp))).await?;
+        let restores = self.intent.operation != Operation::Recover;
+        if restores {
+            let version = self.version_for_empty_server(servers.get(name)?, seen).await?;
+            self.prepare(servers, name, version).await?;
+        }
+        let server = servers.get(name)?;
+        self.save_store(server, seen, restores).await?;
+        server.forget_stamps().await?;
+        self.run_reset(server, restores).await?;
+        if restores {
+            let keys = server.encryption_files().await?;
+            for peer in servers.taking_part(self.intent).filter(|peer| peer.name != name) {
+                peer.remove_credentials().await?;
+                peer.write_encryption_files(&keys).await?;
+            }
+        }
+        let mark = serde_json::to_vec(&K3sMark { restore_id: self.intent.id.clone() })
+            .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
+        let server = servers.get(name)?;
+        let mark = put(server.data(K3S_MARK), FileContent::Bytes(Bytes::from(mark)));
+        server.change(vec![mark]).await.map(drop)
+    }
+
+    /// Whether the store on `server` is the one from before the restore.
+    fn has_old_store(&self, server: &Server, seen: &[Seen]) -> bool {
+        let disk =
+            seen.iter().find(|host| host.name == server.name).and_then(|host| host.disk.as_ref());
+        disk.is_some_and(|disk| self.fence.past.contains(&disk.member_name))
+    }
+
+    /// Moves a store that this restore made, perhaps only in part, out of the way.
+    async fn discard_store(&self, server: &mut Server) -> Result<(), Failure> {
+        // A restore creates an empty directory for K3s, which need not be kept.
+        if server.names("server/db/etcd").await?.is_empty() {
+            let path = server.data("server/db/etcd");
+            return server.change(vec![Change::Remove { path }]).await.map(drop);
+        }
+        let name = format!("etcd-undone-{}-{}", self.fence.stamp(), now_unix_s());
+        server.move_store(&name).await
+    }
+
+    /// Saves the store that the reset replaces (`restores`) or changes in place.
+    async fn save_store(
+        &self,
+        server: &mut Server,
+        seen: &[Seen],
+        restores: bool,
+    ) -> Result<(), Failure> {
+        let saved = aside(self.fence.stamp());
+        let is_saved = server.names("server/db").await?.contains(&saved);
+        if !restores {
+            return if is_saved {
+                Ok(())
+            } else {
+                server.script(COPY, &["db/etcd", &format!("db/{saved}")]).await
+            };
+        }
+        if !is_saved && self.has_old_store(server, seen) {
+            server.move_store(&saved).await?;
+        } else {
+            self.discard_store(server).await?;
+        }
+        // K3s renames the directory, and before 2023 fails if there is none.
+        let path = server.data("server/db/etcd");
+        let make = Change::MakeDirectory { path, mode: 0o700, owner: None, group: None };
+        server.change(vec![make]).await.map(drop)
+    }
+
+    /// Runs the reset with the settings of the service. Its output goes to a log on the host, as it may be long.
+    async fn run_reset(&self, server: &mut Server, restores: bool) -> Result<(), Failure> {
+        let snapshot = if restores { Some(self.stage_snapshot(server).await?) } else { None };
+        let token_file = self.reset_token_file(server);
+        let token =
+            restores.then_some(ResetToken { password: &self.token.password, file: &token_file });
+        let installed = server.installed().ok_or_else(|| {
+            Failure::new(
+                ExitCode::HostFailed,
+                format!("{}: no K3s service is installed", server.name),
+            )
+        })?;
+        let ResetCommand { argv, env } = ResetCommand::new(installed, snapshot.as_deref(), token);
+
+        let log = server.data(&format!("server/reset-{}.log", self.fence.stamp()));
+        // Only the log gets the strict umask: K3s creates directories that other users must be able to enter.
+        let script = r#"(umask 077; : >"$0"); exec "$@" >"$0" 2>&1"#;
+        let argv = ["sh", "-c", script, &log].map(str::to_owned).into_iter().chain(argv).collect();
+        let cwd = Some("/".to_owned());
+        let reset = CommandSpec { argv, env, cwd, timeout_ms: RESET_MS, ..CommandSpec::default() };
+        let password = token.map(|token| Bytes::from(format!("{}\n", token.password.expose())));
+        let write_token = password.map(|text| put(token_file.clone(), FileContent::Bytes(text)));
+        let done =
+            server.change(write_token.into_iter().chain([Change::Run(reset)]).collect()).await?;
+
+        let argv = ["tail", "-c", LOG_BYTES, &log].map(str::to_owned).to_vec();
+        let tail = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
+        let output = match server.read(vec![Read::Command(tail)]).await?.pop() {
+            Some(Observed::Output(output)) => String::from_utf8_lossy(&output.stdout).into_owned(),
+            _ => String::new(),
+        };
+        // K3s also exits with 0 when it is terminated.
+        if matches!(done.last(), Some(Done::Output(Output { status: 0, .. })))
+            && output.contains(DONE)
+        {
+            return Ok(());
+        }
+        let lines = telling_lines(&output, LOG_LINES);
+        let message =
+            format!("{}: `k3s server --cluster-reset` failed ({log}):\n{lines}", server.name);
+        let failure = Failure::new(ExitCode::HostFailed, message);
+        Err(match diagnose(&output) {
+            Some(found) => failure.hint(format!("{}: {}", found.cause, found.remedy)),
+            None => failure,
+        })
+    }
+
+    /// Returns a K3s server to its state before the restore, wherever the restore stopped. Every part can be repeated.
+    pub(in super::super) async fn bring_back_k3s(
+        &self,
+        server: &mut Server,
+        seen: &[Seen],
+    ) -> Result<(), Failure> {
+        server.wait_for_earlier_reset().await?;
+        let stamp = self.fence.stamp();
+        let saved = aside(stamp);
+        let is_saved = server.names("server/db").await?.contains(&saved);
+        let had_store = is_saved || self.has_old_store(server, seen);
+        if is_saved || !had_store {
+            self.discard_store(server).await?;
+        }
+        server.forget_stamps().await?;
+        if is_saved {
+            let (from, to) =
+                (server.data(&format!("server/db/{saved}")), server.data("server/db/etcd"));
+            server.change(vec![Change::Move { from, to }]).await?;
+        }
+        if !server.put_backup_back(stamp).await? && !had_store {
+            // It was added or replaced after the restore, and joins the old cluster now.
+            server.remove_credentials().await?;
+        }
+        Ok(())
+    }
+}
+
+impl Server {
+    /// Waits for a reset that an interrupted run may have left running.
+    async fn wait_for_earlier_reset(&mut self) -> Result<(), Failure> {
+        if self.read(vec![Read::Idle { timeout_ms: RESET_MS }]).await?.pop()
+            == Some(Observed::Idle(true))
+        {
+            return Ok(());
+        }
+        let message = format!("{}: the reset of an earlier run is still running", self.name);
+        Err(Failure::new(ExitCode::HostFailed, message))
+    }
+
+    /// Forgets what tells K3s that it joined already (`joined-…`, K3s before 2022) or was just reset.
+    pub(in super::super) async fn forget_stamps(&mut self) -> Result<(), Failure> {
+        let names = self.names("server/db").await?;
+        let stamps =
+            names.iter().filter(|name| name.starts_with("joined-") || *name == "reset-flag");
+        let remove =
+            |name: &String| Change::Remove { path: self.data(&format!("server/db/{name}")) };
+        let changes: Vec<Change> = stamps.map(remove).collect();
+        if changes.is_empty() { Ok(()) } else { self.change(changes).await.map(drop) }
+    }
+}

@@ -1,0 +1,117 @@
+//! Which K3s version may take over the snapshot's data, or the old data in a rollback.
+
+use serde_json::Value as Json;
+
+use super::super::Verb;
+use super::super::hosts::{Server, Servers};
+use super::COMMAND_MS;
+use crate::cluster::restore::Seen;
+use crate::cluster::rolling::skew::{Version, takeover_refusal};
+use crate::error::{ExitCode, Failure};
+use crate::protocol::{CommandSpec, Observed, Read};
+use crate::run::{Named, k3s_named};
+use crate::template::Engine;
+
+/// The K3s that the inventory names for the server called `name`.
+pub(super) fn named(verb: &Verb<'_>, name: &str) -> Result<Named, Failure> {
+    let host = verb.inventory.host(name);
+    let look = |name: &str| {
+        let Some(host) = host else { return Ok(Json::Null) };
+        let template = Json::from(format!("{{{{ {name} | default(none) }}}}"));
+        let found = Engine::new().evaluate(&template, &host.vars);
+        found.map(|found| found.value).map_err(|error| error.to_string())
+    };
+    k3s_named(look, std::env::consts::ARCH)
+}
+
+/// The servers' K3s must not be older than `snapshot`, the one that the snapshot is of.
+pub(in super::super) async fn check_versions(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    seen: &[Seen],
+    snapshot: &str,
+) -> Result<(), Failure> {
+    for server in &mut servers.reached {
+        let version = match named(verb, &server.name)? {
+            Named::Release(version) | Named::File(Some(version)) => Some(version),
+            Named::File(None) => None,
+            // A fresh one gets the snapshot's.
+            Named::Nothing => {
+                let has_data =
+                    seen.iter().any(|host| host.name == server.name && host.disk.is_some());
+                if has_data { server.k3s_version().await } else { None }
+            }
+        };
+        let Some(version) = version else { continue };
+        if let Some(why) = takeover_refusal(snapshot, &version) {
+            let message = format!(
+                "{} has K3s {version}, and the snapshot is of {snapshot}: {why}",
+                server.name
+            );
+            return Err(Failure::new(ExitCode::Refused, message)
+                .hint(format!("restore it with that K3s: `-e k3s_version={snapshot}`"))
+                .hint("nothing was stopped or changed"));
+        }
+    }
+    Ok(())
+}
+
+/// The K3s that the servers have after a rollback must not be older than the one that wrote the old data.
+pub(in super::super) async fn check_way_back(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    seen: &[Seen],
+) -> Result<(), Failure> {
+    for server in &mut servers.reached {
+        let host = seen.iter().find(|host| host.name == server.name);
+        let unfinished = host.and_then(|host| host.fence.as_ref());
+        let Some(before) =
+            unfinished.or(server.restored.as_ref()).and_then(|fence| fence.k3s.clone())
+        else {
+            continue;
+        };
+        let (now, hint) = match named(verb, &server.name)? {
+            Named::Release(version) | Named::File(Some(version)) => {
+                (Some(version), format!("name the earlier version: `-e k3s_version={before}`"))
+            }
+            // The rollback of an unfinished restore puts the earlier binary back.
+            _ if unfinished.is_some() => continue,
+            _ => (
+                server.k3s_version().await,
+                format!("go there first: `k3sup-rs upgrade --to {before}`"),
+            ),
+        };
+        let Some(now) = now else { continue };
+        if let Some(why) = takeover_refusal(&before, &now) {
+            let message =
+                format!("{} has K3s {now}, and the old data is of {before}: {why}", server.name);
+            return Err(
+                Failure::new(ExitCode::Refused, message).hint(hint + "; nothing was stopped")
+            );
+        }
+    }
+    Ok(())
+}
+
+impl Servers<'_> {
+    /// The newest K3s that a server has.
+    pub(in super::super) async fn k3s_version(&mut self) -> Option<String> {
+        let mut versions = Vec::new();
+        for server in &mut self.reached {
+            versions.extend(server.k3s_version().await);
+        }
+        versions.into_iter().max_by_key(|version| Version::parse(version))
+    }
+}
+
+impl Server {
+    /// The K3s that is there.
+    pub(super) async fn k3s_version(&mut self) -> Option<String> {
+        let argv = vec![self.place.layout.binary.clone(), "--version".to_owned()];
+        let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
+        match self.read(vec![Read::Command(spec)]).await.ok()?.pop()? {
+            Observed::Output(said) => crate::version::of_k3s(&said.stdout),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Which token a restored cluster has.
+//!
+//! A snapshot only works with the token that its cluster had, so a restore across a token rotation returns the cluster
+//! to the earlier token, and its rollback to the later one. No token is ever deleted from this machine.
+
+use std::path::Path;
+
+use super::super::clusters;
+use super::Verb;
+use super::hosts::Servers;
+use crate::cluster::fence::{Fence, Operation};
+use crate::cluster::k3s::token::short_hash;
+use crate::cluster::restore::Intent;
+use crate::cluster::snapshots::SnapshotView;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::node::secrets;
+use crate::pki::token::generate_password;
+use crate::pki::{Token, files};
+use crate::secret::Secret;
+
+/// The prefix of the files, next to the cluster's token, that hold its other tokens.
+const ARCHIVE_PREFIX: &str = "token.old-";
+
+fn parse(text: &Secret) -> Result<Token, Failure> {
+    Token::parse(text.expose())
+        .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))
+}
+
+fn known(inventory: &Inventory) -> Result<Option<Token>, Failure> {
+    clusters::known_token(inventory)?.as_ref().map(parse).transpose()
+}
+
+fn read(path: &Path) -> Option<Token> {
+    Token::parse(&files::read_private(path).ok()??).ok()
+}
+
+/// Returns the known token, all tokens on this machine, and those on the servers.
+async fn candidates(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    stamp: &str,
+) -> Result<Vec<Token>, Failure> {
+    let cluster = &verb.inventory.cluster_name;
+    let mut tokens = Vec::from_iter(known(&verb.inventory)?);
+    tokens.extend(read(&clusters::token_file(cluster)?));
+    let entries = std::fs::read_dir(clusters::directory(cluster)?).into_iter().flatten().flatten();
+    let archived =
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ARCHIVE_PREFIX));
+    tokens.extend(archived.filter_map(|entry| read(&entry.path())));
+    let saved = format!("{}/token", super::k3s::backup_directory(stamp));
+    for server in &mut servers.reached {
+        for below in ["server/token", &saved] {
+            tokens.extend(server.token_in(server.data(below)).await?);
+        }
+    }
+    Ok(tokens)
+}
+
+/// Whether `token` is the one of the snapshot's cluster; `None` if the snapshot does not tell.
+fn fits(verb: &Verb<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
+    if let Some(hash) = &view.token_hash {
+        return Some(secrets::matches(hash, &token.password));
+    }
+    // K3s accepts any token for bootstrap data that was encrypted with the empty one (`pkg/cluster/storage.go`).
+    let named = |password: &Secret| view.bootstrap_keys.contains(&short_hash(password));
+    (verb.is_k3s() && !view.bootstrap_keys.is_empty())
+        .then(|| named(&token.password) || named(&Secret::default()))
+}
+
+/// Finds the token of a snapshot. `bundled` is the one that came with it. `None` if any token will do and none is known.
+pub(super) async fn of_snapshot(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    view: &SnapshotView,
+    bundled: Option<&Secret>,
+) -> Result<Option<Token>, Failure> {
+    let works = |token: &Token| fits(verb, view, token) != Some(false);
+    let mut tokens = Vec::from_iter(known(&verb.inventory)?);
+    tokens.extend(bundled.map(parse).transpose()?);
+    // A token in the inventory is never passed over for one that the user did not name.
+    if verb.inventory.token.is_none() {
+        tokens.extend(candidates(verb, servers, "").await?);
+    }
+    let is_locked = view.token_hash.is_some() || verb.is_k3s() && !view.bootstrap_keys.is_empty();
+    let message = match tokens.iter().find(|token| works(token)) {
+        Some(token) => return Ok(Some(token.clone())),
+        None if !is_locked => return Ok(None),
+        None if tokens.is_empty() => {
+            "the token of the snapshot's cluster is needed, and none is known here"
+        }
+        None => "the token is not the one that the cluster had when the snapshot was taken",
+    };
+    Err(Failure::new(ExitCode::BadInput, message)
+        .hint("a snapshot from before a token rotation needs the token of that time: give it as `-e token=…` or `-e @FILE`")
+        .hint("nothing was stopped or changed"))
+}
+
+/// Returns the token that the servers have now, or else the known one.
+pub(super) async fn current(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    first: &str,
+) -> Result<Option<Token>, Failure> {
+    let mut found = None;
+    for server in &mut servers.reached {
+        let token = server.token_in(server.data("server/token")).await?;
+        found = if server.name == first { token.or(found) } else { found.or(token) };
+    }
+    // The built-in node keeps its token in the store, and the file may be older.
+    let known = known(&verb.inventory)?;
+    Ok(if verb.is_k3s() {
+        found.or(known)
+    } else {
+        found.filter(|_| verb.inventory.token.is_some()).or(known)
+    })
+}
+
+/// Finds the token that the cluster has after `intent`, which `fence` recorded when the restore started.
+pub(super) async fn of_fence(
+    verb: &Verb<'_>,
+    servers: &mut Servers<'_>,
+    intent: &Intent,
+    fence: &Fence,
+) -> Result<Option<Token>, Failure> {
+    let hash = if intent.operation == Operation::Rollback {
+        &fence.past_token_hash
+    } else {
+        &fence.token_hash
+    };
+    let Some(hash) = hash else { return known(&verb.inventory) };
+    let tokens = candidates(verb, servers, fence.stamp()).await?;
+    let found = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
+    found.map(Some).ok_or_else(|| {
+        let message = format!(
+            "the token that {} needs is not known here (its SHA-256 starts with {hash})",
+            intent.id
+        );
+        Failure::new(ExitCode::BadInput, message).hint(
+            "run this on the machine that started the restore, or give the token as `-e @FILE`",
+        )
+    })
+}
+
+/// Generates a token for a snapshot that works with any, such as one of a stand-alone etcd.
+pub(super) fn generate() -> Result<Token, Failure> {
+    parse(&generate_password().map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?)
+}
+
+/// Stores `token` next to the cluster's token, where a resumed restore or a rollback finds it.
+pub(super) fn archive(inventory: &Inventory, token: &Token) -> Result<(), Failure> {
+    let cluster = &inventory.cluster_name;
+    if read(&clusters::token_file(cluster)?).is_some_and(|kept| kept.password == token.password) {
+        return Ok(());
+    }
+    let name = format!("{ARCHIVE_PREFIX}{}", short_hash(&token.password));
+    write(&clusters::private_directory(cluster)?.join(name), &token.password)
+}
+
+/// Makes `token` the one that later commands use. It is stored without a CA hash, since the CA may have changed.
+/// Returns a warning if the inventory names a token that no longer works.
+pub(super) fn make_current(
+    inventory: &Inventory,
+    token: &Token,
+    ca_hash: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let works = |other: &Token| {
+        let is_other_ca =
+            other.ca_hash.as_deref().zip(ca_hash).is_some_and(|(named, real)| named != real);
+        other.password == token.password && !is_other_ca
+    };
+    let cluster = &inventory.cluster_name;
+    let path = clusters::token_file(cluster)?;
+    let kept = read(&path);
+    let named = inventory.token.as_ref().map(parse).transpose()?;
+    if !kept.as_ref().or(named.as_ref()).is_some_and(works) {
+        let directory = clusters::private_directory(cluster)?;
+        if let Some(kept) = kept.filter(|kept| kept.password != token.password) {
+            write(
+                &directory.join(format!("{ARCHIVE_PREFIX}{}", short_hash(&kept.password))),
+                &kept.password,
+            )?;
+        }
+        write(&path, &token.password)?;
+    }
+    Ok(named.filter(|named| !works(named)).map(|_| {
+        format!(
+            "`token` in the inventory is no longer the cluster's: replace it with the one in {}",
+            path.display()
+        )
+    }))
+}
+
+fn write(path: &Path, password: &Secret) -> Result<(), Failure> {
+    files::write_private(path, password.expose().as_bytes())
+        .map_err(|error| clusters::failed(path, &error))
+}
