@@ -15,7 +15,11 @@ from .state import Json, State
 
 
 def agent(config: Json) -> None:
-    """Wait for a server, register the node, then run until terminated."""
+    """Wait for a server, register the node, then run until terminated.
+
+    An agent reads its token once, at its start. Source: pkg/agent/run.go, createProxyAndValidateToken, and
+    pkg/agent/config/config.go, Get (v1.21 to v1.36).
+    """
     data_dir, name = config["data-dir"], config["node-name"]
     if "server" not in config:
         fatal("Error: --server is required")

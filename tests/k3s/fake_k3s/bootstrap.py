@@ -8,10 +8,11 @@ from typing import Any
 
 from .files import CERTIFICATES, read, write
 from .log import fatal, log
+from .reconcile import reconcile
 from .state import Json, alive, quorum
 
 AUTHORITIES = ["server-ca", "client-ca", "request-header-ca", "etcd/peer-ca", "etcd/server-ca"]
-# Settings that must be equal on all servers.
+# Settings that must be equal on all servers. Source: pkg/daemons/config/types.go, CriticalControlArgs (v1.23 to v1.36).
 CRITICAL = ["cluster-cidr", "service-cidr", "flannel-backend", "disable-network-policy", "secrets-encryption"]
 
 
@@ -21,7 +22,10 @@ def password_of(token: str) -> str:
 
 
 def hash_of(ca: str) -> str:
-    """Return the CA hash used in tokens: that of the file, or of the root if the file is a chain."""
+    """Return the CA hash used in tokens: that of the file, or of the root if the file is a chain.
+
+    Source: pkg/clientaccess/token.go, hashCA (v1.26 to v1.36).
+    """
     blocks = re.findall(r"BEGIN CERTIFICATE-----(.*?)-----END", ca, re.S)
     return hashlib.sha256(binascii.a2b_base64(blocks[1]) if blocks[1:] else ca.encode()).hexdigest()
 
@@ -32,7 +36,7 @@ def ca_hash(data_dir: str) -> str:
 
 
 def check_token(cluster: Json, token: str) -> None:
-    """Exit unless the token belongs to the cluster."""
+    """Exit unless the token belongs to the cluster. Source: pkg/clientaccess/token.go, validateCACerts (v1.21 to v1.36)."""
     if token.startswith("K10"):
         if token[3:67] != hash_of(cluster["ca"]):
             fatal(f"Error: preparing server: token CA hash does not match the Cluster CA certificate hash: {token[3:67]} != {hash_of(cluster['ca'])}")
@@ -85,7 +89,10 @@ def found(state: Json, config: Json, token: str, data_dir: str, external: str | 
 
 
 def join(state: Json, config: Json, token: str, data_dir: str) -> Json:
-    """Bootstrap from the server in the configuration, and return its cluster."""
+    """Bootstrap from the server in the configuration, and return its cluster.
+
+    Source: pkg/cluster/bootstrap.go, bootstrap and compareConfig (v1.23 to v1.36).
+    """
     cluster = cluster_at(state, config["server"])
     if cluster is None:
         fatal(f"Error: failed to get CA certs: Get \\\"{config['server']}/cacerts\\\": dial tcp: connect: connection refused")
@@ -94,5 +101,5 @@ def join(state: Json, config: Json, token: str, data_dir: str) -> Json:
         if config.get(key) != cluster["critical"].get(key):
             log("warning", f"critical configuration mismatched: {key}")
             fatal("Error: preparing server: failed to bootstrap cluster data: failed to validate server configuration: critical configuration value mismatch between servers")
-    write(f"{data_dir}/server/tls/server-ca.crt", cluster["ca"])
+    reconcile(cluster, data_dir)
     return cluster

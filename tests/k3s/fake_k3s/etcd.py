@@ -94,7 +94,10 @@ def bolt(pairs: list[tuple[bytes, bytes]]) -> bytes:
 
 
 def saved_state(path: str) -> Json:
-    """Return the cluster stored in a snapshot, or exit if the file is damaged."""
+    """Return the cluster stored in a snapshot, or exit if the file is damaged.
+
+    Source: etcd, etcdutl/snapshot/v3_snapshot.go, copyAndVerifyDB (3.4 to 3.6).
+    """
     with open(path, "rb") as file:
         data = file.read()
     if data[16:20] != bytes.fromhex("edda0ced"):
@@ -106,13 +109,16 @@ def saved_state(path: str) -> Json:
 
 
 def etcd_minor() -> int:
-    """Return the minor version of the etcd 3 in this K3s."""
+    """Return the minor version of the etcd 3 in this K3s. Source: go.mod of each release."""
     played = release.numbers(release.version())
     return 7 if played >= (37, 0) else 6 if played >= (33, 11) else 5
 
 
 def start_etcd(cluster: Json, member: Json) -> None:
-    """Start a member. The cluster version is that of the oldest member, and never decreases."""
+    """Start a member. The cluster version is that of the oldest member, and never decreases.
+
+    Source: etcd, server/etcdserver/version/downgrade.go, MustDetectDowngrade (3.5, 3.6).
+    """
     member["etcd"] = own = etcd_minor()
     if own < cluster.get("etcd", 0):
         fatal(f"invalid downgrade; server version is lower than determined cluster version (3.{own} < 3.{cluster['etcd']})")
@@ -139,13 +145,16 @@ def from_shelf(state: Json, member: str) -> Json | None:
 
 
 def member_name(node: str) -> str:
-    """Return a new member name. Before October 2021 K3s used the host name, which a test can override."""
+    """Return a new member name. Before October 2021 K3s used the host name, which a test can override.
+
+    Source: pkg/etcd/etcd.go, setName (v1.21 to v1.36).
+    """
     other = ROOT + "/fake-k3s-hostname"
     return f"{read(other).strip() if os.path.exists(other) else node}-{os.urandom(4).hex()}"
 
 
 def add_member(state: Json, cluster: Json, config: Json, db: str) -> Json:
-    """Add this server to the etcd cluster, and return its member."""
+    """Add this server to the etcd cluster, and return its member. Source: pkg/etcd/etcd.go, join (v1.21 to v1.36)."""
     name = config["node-name"]
     for member in cluster["members"]:
         if member["node"] == name:

@@ -12,6 +12,7 @@ from .etcd import add_member, from_shelf, start_etcd
 from .files import CERTIFICATES, read, write
 from .log import fatal, log
 from .nodes import register
+from .reconcile import reconcile
 from .secrets_encrypt import take_keys
 from .service import come_up, listen, live
 from .settings import token_of
@@ -26,6 +27,8 @@ def server(config: Json) -> None:
     token = token_of(config)
     member = None
     with State() as state:
+        # Data on disk takes precedence over all flags. Source: pkg/cluster/managed.go, assignManagedDriver, and
+        # pkg/cluster/bootstrap.go, shouldBootstrapLoad (v1.21 to v1.36).
         if os.path.isdir(f"{db}/etcd/member/wal"):
             cluster = own_cluster(state, data_dir)
             own = read(f"{db}/etcd/name").strip()
@@ -40,6 +43,9 @@ def server(config: Json) -> None:
             if token and config.get("server") and "tls" in cluster:
                 check_token(cluster, token)
             member = found_members[0]
+            # Source: pkg/etcd/etcd.go, Test (v1.21 to v1.36): both the name and the peer URL must match.
+            if member["address"] != config["node-ip"]:
+                fatal(f"Error: this server is not a member of the etcd cluster. Found [{own}=https://{member['address']}:2380], expect: {own}=https://{config['node-ip']}:2380")
         elif config.get("datastore-endpoint"):
             endpoint = config["datastore-endpoint"]
             clusters = [one for one in state["clusters"].values() if one["external"] == endpoint]
@@ -67,6 +73,7 @@ def server(config: Json) -> None:
             fresh = not os.path.exists(f"{db}/state.db")
             cluster = found(state, config, token or os.urandom(16).hex(), data_dir) if fresh else own_cluster(state, data_dir)
             write(f"{db}/state.db", "sqlite")
+        # Source: pkg/cluster/managed.go, deleteNodePasswdSecret (v1.21 to v1.36).
         if os.path.exists(f"{db}/reset-flag"):
             cluster["passwords"].pop(name, None)
             os.remove(f"{db}/reset-flag")
@@ -75,8 +82,8 @@ def server(config: Json) -> None:
         if member:
             start_etcd(cluster, member)
         hash_ = cluster["ca_hash"]
-        for file, text in cluster.get("tls", {}).items():
-            write(f"{data_dir}/server/tls/{file}", text)
+        reconcile(cluster, data_dir)
+        # Source: pkg/server/server.go, printTokens (v1.21 to v1.36).
         write(f"{data_dir}/server/token", f"K10{ca_hash(data_dir)}::server:{cluster['password']}\n")
         state["alive"][name] = os.getpid()
         state["no_api"] = [node for node in state.get("no_api", []) if node != name] + [name] * bool(config.get("disable-apiserver"))
@@ -101,7 +108,7 @@ def server(config: Json) -> None:
     else:
         ports.append(6443)
     listen(config["node-ip"], ports)
-    # READY only as a voter with a quorum: a lone server of three blocks here.
+    # A server notifies systemd only when etcd has a quorum. Source: pkg/cli/server/server.go, run (v1.21 to v1.36).
     while True:
         with State() as state:
             if member is None or quorum(state, state["clusters"][hash_]):

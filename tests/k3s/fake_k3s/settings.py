@@ -38,7 +38,10 @@ def option_list(value: Any) -> list[Any]:
 
 
 def configuration(path: str) -> Json:
-    """Merge a configuration file and its drop-ins in K3s's order; `key+` appends to an earlier value."""
+    """Merge a configuration file and its drop-ins in K3s's order; `key+` appends to an earlier value.
+
+    Source: pkg/configfilearg/parser.go, readConfigFile (v1.21 to v1.36).
+    """
     config: Json = {}
     files = [path]
     drop_ins = path + ".d"
@@ -54,7 +57,11 @@ def configuration(path: str) -> Json:
 
 
 def settings(command: str, args: list[str]) -> Json:
-    """Return the effective configuration from the environment, the files and the flags."""
+    """Return the effective configuration from the environment, the files and the flags.
+
+    Flags override the files, which override the environment; list flags are appended. Source:
+    pkg/configfilearg/parser.go, Parse (v1.21 to v1.36).
+    """
     given: list[tuple[str, Any]] = []
     value: Any
     while args:
@@ -89,7 +96,10 @@ def settings(command: str, args: list[str]) -> Json:
 
 
 def token_of(config: Json) -> str:
-    """Return the configured token; `token-file` takes precedence over `token`."""
+    """Return the configured token; `token-file` takes precedence over `token`.
+
+    Source: pkg/cli/server/server.go and pkg/cli/agent/agent.go (v1.21 to v1.36).
+    """
     path = config.get("token-file")
     if path and os.path.exists(path):
         return read(path).strip()
