@@ -36,7 +36,11 @@ pub type Wanted = (&'static str, u8, Login);
 impl Fleet {
     /// Boots machines and waits until all are up; `None` where there can be none.
     pub fn boot(wanted: &[Wanted]) -> Option<Self> {
-        let network = Network::new(tree()?);
+        Some(Self::boot_in(Network::new(tree()?), wanted))
+    }
+
+    /// Boots machines in this network and waits until all are up.
+    pub fn boot_in(network: Network, wanted: &[Wanted]) -> Self {
         let mut machines = BTreeMap::new();
         for (name, last, login) in wanted {
             machines.insert((*name).to_owned(), network.boot(name, *last, *login));
@@ -52,7 +56,7 @@ impl Fleet {
         let fleet =
             Self { machines, network, groups, vars, common, said: Mutex::default(), binary };
         fleet.machines().for_each(|machine| fleet.network.wait(machine));
-        Some(fleet)
+        fleet
     }
 
     /// HAProxy waits long for the answer of a server that took its connection: on a machine that stood still
@@ -246,7 +250,7 @@ impl Drop for Fleet {
             return;
         }
         for machine in self.machines.values() {
-            let script = "journalctl --no-pager -q -o cat -n 25 -u 'k3sup*'; systemctl --failed";
+            let script = "journalctl --no-pager -q -o cat -n 25 -u 'k3s*'; systemctl --failed";
             let output = self.network.on(machine, script);
             let console = self.network.dir.path().join(format!("{}.console", machine.name));
             let console = std::fs::read_to_string(console).unwrap_or_default();
@@ -256,6 +260,15 @@ impl Drop for Fleet {
                 machine.name,
                 String::from_utf8_lossy(&output.stdout)
             );
+        }
+        if let Some(seconds) =
+            std::env::var("K3SUP_TEST_PAUSE").ok().and_then(|text| text.parse().ok())
+        {
+            eprintln!(
+                "the machines stay up for {seconds} s: {}",
+                self.network.dir.path().display()
+            );
+            std::thread::sleep(std::time::Duration::from_secs(seconds));
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Real K3s on real hosts, of a binary that a variable names: kubelets, containerd, flannel, etcd.
 //!
-//! No image is needed: what K3s deploys by itself is disabled. Kubelets need control groups of the
-//! old kind (v1) here, which [`crate::cgroups`] gives each machine.
+//! Kubelets need cgroups v1 here, which [`crate::cgroups`] gives each machine; [`crate::pods`] does the rest.
+
+use k3sup_rs::cluster::k3s::installed::of_arguments;
 
 use crate::fleet::{Fleet, Wanted};
-use crate::machines::Login;
+use crate::machines::{Login, Network, tree};
+use crate::pods;
 use crate::support::drill::verdict;
 use crate::support::{shown, wait_for};
 
@@ -18,54 +20,59 @@ const HOSTS: [Wanted; 5] = [
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
-/// Makes a machine one where a kubelet runs: groups that it may write to, a kernel log (an empty one),
-/// and settings of the kernel that it finds as it wants them, for they are everybody's.
-const KUBELET: &str = "
-for group in /sys/fs/cgroup/*/; do mount -o remount,rw,bind $group; done
-mknod /dev/kmsg c 1 3
-mkdir /run/sysctls
-while read -r name value; do
-    echo $value >/run/sysctls/$(echo $name | tr / .)
-    mount --bind /run/sysctls/$(echo $name | tr / .) /proc/sys/$name
-done <<END
-vm/overcommit_memory 1
-vm/panic_on_oom 0
-kernel/panic 10
-kernel/panic_on_oops 1
-kernel/keys/root_maxkeys 1000000
-kernel/keys/root_maxbytes 25000000
-END";
+/// The flags with which K3s runs in these machines: overlays cannot stand on the machines' own, and the size of the
+/// connection tracking table belongs to the machine that runs the tests.
+pub fn node_flags() -> String {
+    format!(
+        "--snapshotter=native --kube-proxy-arg=conntrack-max-per-core=0 --pause-image={}",
+        pods::IMAGE
+    )
+}
 
-/// K3s's settings: overlays do not stand on the machines' own, and connection tracking is everybody's.
-const SETTINGS: &str = "    config:
-      flannel-backend: host-gw
-      snapshotter: native
-      kube-proxy-arg: [conntrack-max-per-core=0]
-      disable: [coredns, traefik, metrics-server, local-storage, servicelb]
-";
+/// The additional flags of servers. K3s's packaged components are disabled, because they need images.
+pub const SERVER_FLAGS: &str = "--disable=coredns --disable=traefik --disable=metrics-server \
+    --disable=local-storage --disable=servicelb --disable-network-policy";
 
-fn fleet() -> Option<Fleet> {
-    let Some(binary) = std::env::var_os("K3SUP_TEST_K3S") else {
-        eprintln!("SKIPPED: K3SUP_TEST_K3S does not name a K3s binary");
-        return None;
-    };
-    let mut fleet = Fleet::boot(&HOSTS)?;
+/// Returns the file that an environment variable names, or says that the test is skipped.
+pub fn required(variable: &str, what: &str) -> Option<String> {
+    let path = std::env::var(variable).ok();
+    if path.is_none() {
+        eprintln!("SKIPPED: {variable} does not name {what}");
+    }
+    path
+}
+
+/// Boots machines that can run pods, with an inventory for the real K3s. Hosts get their group by their name.
+pub fn fleet(hosts: &[Wanted]) -> Option<Fleet> {
+    let binary = required("K3SUP_TEST_K3S", "a K3s binary")?;
+    let tree = tree()?;
+    let mut network = Network::new(tree.clone());
+    network.runs_pods = true;
+    let images = pods::image_archive(&tree, network.dir.path());
+    let mut fleet = Fleet::boot_in(network, hosts);
+    let config =
+        serde_json::Value::Object(of_arguments(&format!("{} {SERVER_FLAGS}", node_flags())));
     fleet.common = format!(
-        "    distribution: k3s\n    k3s_binary: {}\n{SETTINGS}",
-        std::path::Path::new(&binary).display()
+        "    distribution: k3s\n    k3s_binary: {binary}\n    k3s_airgap_images: {}\n    config: {config}\n",
+        images.display()
     );
-    fleet.groups.insert("servers", SERVERS.map(str::to_owned).to_vec());
-    fleet.groups.insert("agents", vec!["agent1".to_owned()]);
-    fleet.groups.insert("loadbalancers", vec!["lb1".to_owned()]);
-    for host in fleet.machines().filter(|machine| machine.name != "lb1") {
-        fleet.on(&host.name, KUBELET);
+    for (name, ..) in hosts {
+        let group = match name.trim_end_matches(char::is_numeric) {
+            "server" => "servers",
+            "agent" => "agents",
+            _ => "loadbalancers",
+        };
+        fleet.groups.entry(group).or_default().push((*name).to_owned());
+        if group != "loadbalancers" {
+            pods::prepare(&fleet, name);
+        }
     }
     Some(fleet)
 }
 
 #[test]
 fn a_real_k3s_lives_on_real_hosts() {
-    let Some(fleet) = fleet() else { return };
+    let Some(fleet) = fleet(&HOSTS) else { return };
     fleet.ok("up", &["--yes"]);
     fleet.wait_ready(4);
     let second = fleet.ok("up", &["--yes"]);

@@ -21,6 +21,9 @@ pub const TREE_VARIABLE: &str = "K3SUP_TEST_HOSTS";
 /// First three octets of the machines' addresses, which exist only in the namespace.
 pub const NET: &str = "10.77.0";
 
+/// What runc needs. `/proc/sys` stays read-only, apart from the machine's own network settings.
+const POD_PRIVILEGES: [&str; 2] = ["--capability=all", "--system-call-filter=add_key keyctl bpf"];
+
 /// How `ops`, the user who logs in, may become root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
@@ -38,6 +41,8 @@ pub struct Network {
     pub dir: tempfile::TempDir,
     /// What `ops` types for sudo.
     pub password: String,
+    /// Whether its machines may run containers.
+    pub runs_pods: bool,
     name: String,
     number: u32,
     tree: PathBuf,
@@ -104,7 +109,7 @@ impl Network {
         let name = format!("k3sup-{}-{number}", std::process::id());
         let dir = tempfile::tempdir().expect("temporary directory");
         let password = format!("become-{:016x}", rand::random::<u64>());
-        let network = Self { dir, password, name, number, tree };
+        let network = Self { dir, password, runs_pods: false, name, number, tree };
         must("ip", &["netns", "add", &network.name]);
         network.ip(&["link", "set", "lo", "up"]);
         network.ip(&["link", "add", "br0", "type", "bridge"]);
@@ -182,6 +187,7 @@ impl Network {
         command
             // An orderly end, should the test be killed.
             .args(["--pdeathsig", "TERM", "systemd-nspawn", "--register=no", "--keep-unit", "-q"])
+            .args(self.runs_pods.then_some(POD_PRIVILEGES).into_iter().flatten())
             .args([
                 "--network-bridge=br0",
                 "--boot",
@@ -229,6 +235,8 @@ impl Network {
         write(&root.join("etc/hostname"), &format!("{name}\n"), 0o644);
         // No clones of each other.
         write(&root.join("etc/machine-id"), &format!("{:032x}\n", rand::random::<u128>()), 0o444);
+        // The tree's copy would make them clones again.
+        let _ = fs::remove_file(root.join("var/lib/dbus/machine-id"));
         write(&root.join("etc/hosts"), &format!("127.0.0.1 localhost\n127.0.1.1 {name}\n"), 0o644);
         let unit = format!(
             "[Unit]\nDefaultDependencies=no\nBefore=network-pre.target ssh.service\n\

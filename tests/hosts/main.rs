@@ -18,8 +18,11 @@ mod ends;
 mod faults;
 mod fleet;
 mod k3s;
+mod k3s_faults;
+mod k3s_lifecycle;
 mod life;
 mod machines;
+mod pods;
 mod secrets;
 mod serving;
 #[path = "../support/mod.rs"]

@@ -100,7 +100,12 @@ impl Others {
 
     /// Adopts the cluster with the fake as its binary, and returns what `adopt` printed.
     pub(crate) fn adopt_with_fake(&self) -> String {
-        let adopted = self.adopt(&self.lab.server_address(1), &[]);
+        self.adopt_with_fake_and(&[])
+    }
+
+    /// As [`Self::adopt_with_fake`], with more arguments.
+    pub(crate) fn adopt_with_fake_and(&self, more: &[&str]) -> String {
+        let adopted = self.adopt(&self.lab.server_address(1), more);
         assert!(adopted.status.success(), "{}", shown(&adopted));
         let text = std::fs::read_to_string(&self.adopted).unwrap();
         assert!(!text.contains("s3cret"), "{text}");

@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod drill;
 pub mod etcd;
 pub mod k3s;
+pub mod k3s_lifecycle;
 pub mod member;
 pub mod namespace;
 pub mod s3;

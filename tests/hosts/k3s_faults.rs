@@ -1,0 +1,98 @@
+//! Faults on a real K3s of one server and one agent: a broken runtime, a refused drain and a full store.
+
+use k3sup_rs::rpc::client::TlsFiles;
+
+use crate::fleet::Fleet;
+use crate::k3s::{fleet, required};
+use crate::machines::Login;
+use crate::pods;
+use crate::support::store::Store;
+use crate::support::{shown, wait_for};
+
+/// Runs a command that must fail, and returns its output.
+#[track_caller]
+fn fails(fleet: &Fleet, command: &str, more: &[&str]) -> String {
+    let output = fleet.run(&[&[command, "-i", &fleet.inventory()], more].concat());
+    assert!(!output.status.success(), "{}", shown(&output));
+    shown(&output)
+}
+
+fn kubectl(fleet: &Fleet, line: &str) -> String {
+    fleet.on("server1", &format!("k3s kubectl --cache-dir=/dev/null {line}"))
+}
+
+#[test]
+fn real_k3s_survives_faults() {
+    let Some(newer) = required("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to") else {
+        return;
+    };
+    let Some(fleet) = fleet(&[("server1", 11, Login::Root), ("agent1", 21, Login::Root)]) else {
+        return;
+    };
+    up_fails_while_no_pod_can_start(&fleet);
+    a_full_store_is_diagnosed_and_repaired(&fleet);
+    a_refused_drain_changes_nothing(&fleet, &newer);
+    fleet.ok("restart", &["--yes"]);
+}
+
+fn up_fails_while_no_pod_can_start(fleet: &Fleet) {
+    fleet.on("agent1", "sed -i '1a exit 1' /usr/local/sbin/runc");
+    let output = fails(fleet, "up", &["--yes", "-e", "pod_check_timeout=45"]);
+    assert!(output.contains("no pod can start on node agent1"), "{output}");
+    assert!(!output.contains("no pod can start on node server1"), "{output}");
+    fleet.on("agent1", "sed -i 2d /usr/local/sbin/runc");
+    fleet.ok("up", &["--yes"]);
+    wait_for("the probes to be deleted", || {
+        kubectl(fleet, "get pods -A --output=name").is_empty().then_some(())
+    });
+}
+
+fn a_full_store_is_diagnosed_and_repaired(fleet: &Fleet) {
+    let server = fleet.machine("server1");
+    let file = |name: &str| server.root.join("var/lib/rancher/k3s/server/tls/etcd").join(name);
+    let tls =
+        TlsFiles { ca: file("server-ca.crt"), cert: file("client.crt"), key: file("client.key") };
+    // Overwriting one key fills the default quota of 2 GiB with history.
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            fleet.network.enter();
+            let store = Store::with(&[format!("https://{}:2379", server.address)], &tls);
+            let value = "x".repeat(1_400_000);
+            let is_full = |_| {
+                store
+                    .put("/filler", &value)
+                    .is_err_and(|error| error.message().contains("space exceeded"))
+            };
+            assert!((0..4000).any(is_full), "the store never became full");
+        });
+    });
+    wait_for("K3s to crash", || {
+        (fleet.on("server1", "systemctl show --property=NRestarts --value k3s") != "0")
+            .then_some(())
+    });
+    for command in ["status", "doctor"] {
+        let output = fails(fleet, command, &[]);
+        assert!(output.contains("quota") && output.contains("k3sup-rs defrag"), "{output}");
+    }
+    fleet.ok("defrag", &["--yes"]);
+    fleet.wait_ready(2);
+    kubectl(fleet, "create configmap written");
+}
+
+fn a_refused_drain_changes_nothing(fleet: &Fleet, newer: &str) {
+    fleet.ok("upgrade", &["--to", newer, "--limit", "server1", "--yes"]);
+    let overrides = r#"{"apiVersion":"v1","spec":{"nodeName":"agent1"}}"#;
+    kubectl(fleet, &format!("run web --image={} --overrides='{overrides}'", pods::IMAGE));
+    kubectl(fleet, "wait --for=condition=Ready --timeout=120s pod/web");
+    let agent = || {
+        fleet.on(
+            "agent1",
+            "sha256sum /usr/local/bin/k3s; systemctl show --property=MainPID k3s-agent",
+        )
+    };
+    let before = agent();
+    let output = fails(fleet, "upgrade", &["--to", newer, "--yes", "-e", "drain_timeout=5s"]);
+    assert!(output.contains("the step \"Drain the node\" failed on agent1"), "{output}");
+    assert_eq!(agent(), before);
+    assert_eq!(kubectl(fleet, "get node agent1 --output=jsonpath={.spec.unschedulable}"), "");
+}

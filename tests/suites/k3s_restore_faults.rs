@@ -1,0 +1,242 @@
+//! A restore of K3s refuses what it can foresee, goes across rotations, and rolls back from every failure.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::k3s_adopt::Others;
+use crate::k3s_lifecycle::install_as_k3s_ansible;
+use crate::support::k3s::{self, Release, kubectl, state};
+use crate::support::k3s_lifecycle::{SERVERS, edit};
+use crate::support::{Lab, shown};
+
+fn server_dir(lab: &Lab, host: &str) -> PathBuf {
+    lab.host_dir(host).join("var/lib/rancher/k3s/server")
+}
+
+fn configmaps(lab: &Lab) -> String {
+    kubectl(lab, "server1", &["get", "configmaps"]).unwrap().trim().replace('\n', " ")
+}
+
+fn create(lab: &Lab, name: &str) {
+    kubectl(lab, "server1", &["create", "configmap", name]).unwrap();
+}
+
+/// Returns the configuration, binaries and credentials of all servers.
+fn files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
+    fn collect(path: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
+        if path.is_file() {
+            found.insert(path.to_owned(), std::fs::read(path).unwrap());
+        }
+        std::fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|entry| collect(&entry.path(), found));
+    }
+    let mut found = BTreeMap::new();
+    for host in SERVERS {
+        let (root, server) = (lab.host_dir(host), server_dir(lab, host));
+        for path in [
+            root.join("etc"),
+            root.join("usr"),
+            server.join("tls"),
+            server.join("cred"),
+            server.join("token"),
+        ] {
+            collect(&path, &mut found);
+        }
+    }
+    found
+}
+
+/// Returns an adopted cluster with a snapshot, and an object that is newer than the snapshot.
+fn adopted_cluster(net: &str) -> Option<Others> {
+    let others = Others::new(net, 3, 1)?;
+    k3s::certify(&others.lab);
+    install_as_k3s_ansible(&others);
+    others.adopt_with_fake();
+    create(&others.lab, "saved");
+    others.ok(&["snapshot", "save", "-i", &others.adopted]);
+    create(&others.lab, "later");
+    Some(others)
+}
+
+#[track_caller]
+fn fails(others: &Others, args: &[&str], code: i32) -> String {
+    let output = others.run(&[args, &["-i", &others.adopted, "--yes"]].concat());
+    assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
+    shown(&output)
+}
+
+#[test]
+fn settings_that_cannot_work_are_refused_before_anything_stops() {
+    let Some(others) = adopted_cluster("236.4") else { return };
+    let (lab, processes) = (&others.lab, others.processes());
+    let config = |host: &str| lab.host_dir(host).join("etc/rancher/k3s/config.yaml");
+    let restore = ["restore", "--snapshot", "latest"];
+    let refuse = |host: &str, line: &str, expected: &str| {
+        let with_line = format!("token: s3cret\n{line}\n");
+        edit(&config(host), "token: s3cret\n", &with_line);
+        let output = fails(&others, &restore, 6);
+        assert!(output.contains(expected) && output.contains("nothing was stopped"), "{output}");
+        edit(&config(host), &with_line, "token: s3cret\n");
+    };
+    refuse(
+        "server2",
+        "node-ip: 192.0.2.7",
+        "server2: the node address 192.0.2.7 is not an address of this host",
+    );
+    refuse(
+        "server3",
+        "agent-token-file: /no/such/file",
+        "server3: `agent-token-file` is /no/such/file",
+    );
+    refuse("server3", "data-dir: data", "server3: `data-dir` is the relative path");
+    refuse("server2", "disable: [traefik", "config.yaml is not valid YAML");
+    refuse("server2", "datastore-endpoint: postgres://db.example.com/k3s", "external datastore");
+
+    // The inventory's settings are otherwise first used after the servers have stopped.
+    let output = fails(
+        &others,
+        &[&restore[..], &["-e", r#"{"config": {"cluster-init": true}}"#]].concat(),
+        5,
+    );
+    assert!(
+        output.contains("`cluster-init` cannot be set") && output.contains("nothing was stopped"),
+        "{output}"
+    );
+    let output = fails(&others, &[&restore[..], &["--passphrase-file", "passphrase"]].concat(), 5);
+    assert!(output.contains("there is no file latest"), "{output}");
+    assert_eq!(others.processes(), processes);
+}
+
+#[test]
+fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
+    let Some(others) = adopted_cluster("236.5") else { return };
+    let lab = &others.lab;
+    let (before, agent) = (files(lab), state(lab)["alive"]["agent1"].clone());
+    // The restore also replaces the first server's binary.
+    let other = format!(
+        "k3s_binary={}",
+        Release::of("v1.36.4+k3s1").write(&lab.dir.path().join("other/k3s"))
+    );
+    let fault = lab.host_dir("server2").join("fake-k3s-reset-fails");
+    let snapshots = std::fs::read_dir(server_dir(lab, "server1").join("db/snapshots")).unwrap();
+    let snapshot = snapshots.flatten().next().unwrap().path();
+    let restore = ["restore", "--snapshot", snapshot.to_str().unwrap(), "--to", "server2"];
+    for stage in ["start", "moved", "unpacked", "renamed"] {
+        std::fs::write(&fault, stage).unwrap();
+        let output = fails(&others, &[&restore[..], &["-e", &other]].concat(), 2);
+        assert!(output.contains("no space left on device"), "{output}");
+        others.verb(&["restore", "--rollback"]);
+        assert_eq!(configmaps(lab), "saved later", "{stage}");
+        assert!(files(lab) == before, "{stage}: {:#?}", files(lab).keys());
+    }
+    assert_eq!(state(lab)["alive"]["agent1"], agent, "the agent was restarted");
+
+    fails(&others, &restore, 2);
+    std::fs::remove_file(fault).unwrap();
+    others.verb(&["restore", "--resume"]);
+    assert_eq!(configmaps(lab), "saved");
+    assert_ne!(state(lab)["alive"]["agent1"], agent, "the agent has kept its caches");
+}
+
+#[test]
+fn a_rollback_leaves_empty_hosts_empty() {
+    let Some(lab) = k3s::lab("236.6", 1, 0, "") else { return };
+    lab.up(&[]);
+    lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
+    lab.ok([
+        "snapshot",
+        "fetch",
+        "latest",
+        "--plain",
+        "-o",
+        "snapshot.db",
+        "-i",
+        lab.inventory_path(),
+    ]);
+    lab.verb_ok(&["reset"]);
+    std::fs::write(lab.host_dir("server1").join("fake-k3s-reset-fails"), "renamed").unwrap();
+    lab.refused("restore", &["--snapshot", "snapshot.db"], 2);
+    lab.verb_ok(&["restore", "--rollback"]);
+    for entry in ["db/etcd", "tls", "cred", "fence.json"] {
+        assert!(!server_dir(&lab, "server1").join(entry).exists(), "{entry}");
+    }
+}
+
+/// Restores the snapshot after `rotate`, and rolls that back. Each time all nodes must be able to start again.
+fn restore_across(net: &str, rotate: &[&str]) {
+    let Some(others) = adopted_cluster(net) else { return };
+    let lab = &others.lab;
+    let tokens = || {
+        SERVERS.map(|host| std::fs::read_to_string(server_dir(lab, host).join("token")).unwrap())
+    };
+    let old = tokens();
+    others.verb(rotate);
+    let new = tokens();
+    assert_ne!(old, new);
+    for (command, token, objects) in [
+        (&["restore", "--snapshot", "latest"][..], old, "saved"),
+        (&["restore", "--rollback"], new, "saved later"),
+    ] {
+        others.verb(command);
+        assert_eq!((tokens(), configmaps(lab).as_str()), (token.clone(), objects));
+        let kept = others.ok(&["token", "show", "-i", &others.adopted]);
+        assert!(token[0].ends_with(kept.rsplit(':').next().unwrap()), "{command:?}");
+        others.verb(&["restart"]);
+        let output = others.up(&[]);
+        assert_eq!(output.matches("changed=0").count(), 4, "{output}");
+    }
+}
+
+#[test]
+fn a_restore_goes_across_a_token_rotation() {
+    restore_across("236.7", &["token", "rotate"]);
+}
+
+#[test]
+fn a_restore_goes_across_a_ca_rotation() {
+    restore_across("236.8", &["certificate", "rotate-ca"]);
+}
+
+#[test]
+fn a_restore_goes_across_enabling_and_rotating_encryption() {
+    let Some(lab) = k3s::lab("236.9", 3, 0, "") else { return };
+    let keys = || {
+        let read = |host| {
+            std::fs::read_to_string(server_dir(&lab, host).join("cred/encryption-config.json"))
+                .unwrap()
+        };
+        let [first, second, third] = SERVERS.map(read);
+        assert!(first == second && first == third, "{first}\n{second}\n{third}");
+        first
+    };
+    let save = |name: &str| {
+        lab.ok(["snapshot", "save", "--name", name, "-i", lab.inventory_path()]);
+        lab.ok(["snapshot", "fetch", "latest", "--plain", "-o", name, "-i", lab.inventory_path()]);
+    };
+    lab.up(&[]);
+    save("plaintext");
+    lab.say("    config: {secrets-encryption: true}\n");
+    lab.verb_ok(&["secrets-encrypt", "enable"]);
+    let old = keys();
+    save("encrypted");
+    lab.verb_ok(&["secrets-encrypt", "rotate-keys"]);
+    assert_ne!(keys(), old);
+
+    lab.verb_ok(&["restore", "--snapshot", "encrypted"]);
+    assert_eq!(keys(), old);
+    lab.verb_ok(&["restore", "--snapshot", "plaintext"]);
+    assert_eq!((keys(), state(&lab).get("keys_apart")), (old, None));
+}
+
+#[test]
+fn an_unreachable_agent_does_not_keep_the_servers_fenced() {
+    let Some(others) = adopted_cluster("236.10") else { return };
+    others.lab.lab("kill", "agent1");
+    let output = others.ok(&["restore", "--snapshot", "latest", "-i", &others.adopted, "--yes"]);
+    assert!(output.contains("k3sup-rs up --limit agent1"), "{output}");
+    assert_eq!(configmaps(&others.lab), "saved");
+    assert!(!server_dir(&others.lab, "server1").join("fence.json").exists());
+}
