@@ -60,6 +60,9 @@
 - name: Whether anything is
   set_fact:
     due: "{{ reboots or outdated | length > 0 }}"
+- name: Wait for a running re-encryption
+  import_tasks: k3s/reencryption-wait.yml
+  when: distribution == 'k3s' and role == 'server' and due
 - name: The others can do without it
   member:
     state: spare

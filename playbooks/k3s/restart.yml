@@ -6,6 +6,8 @@
   serial: 1
   any_errors_fatal: true
   tasks:
+    - name: Wait for a running re-encryption
+      import_tasks: k3s/reencryption-wait.yml
     - name: Restart
       import_tasks: k3s/restart-server.yml
 

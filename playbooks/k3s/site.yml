@@ -206,6 +206,19 @@
     - name: Who watches the snapshots
       import_tasks: k3s/snapshot-monitor.yml
   handlers:
+    # As k3s/reencryption-wait.yml, but only before a restart: a run with nothing to change does not start K3s's command line.
+    - name: Wait for the re-encryption of Secrets
+      listen: restart the node
+      command:
+        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+        removes: "{{ layout.data_dir }}/server/cred/encryption-config.json"
+      changed_when: false
+      failed_when: false
+      register: reencryption
+      until: reencryption.stdout | default('') is not search('reencrypt_(active|request)')
+      retries: "{{ (reencrypt_timeout | default(3600) | int) // 2 }}"
+      delay: 2
+      when: bootstrap.action == 'none' and not ansible_check_mode
     - name: Schedule a pod check after the restart
       listen: restart the node
       copy:

@@ -28,6 +28,9 @@
 - name: Is there something to do
   set_fact:
     k3s_upgrades: "{{ own.changed or given.changed or under_way.stat.exists or (k3s_source.url | length > 0 and given is skipped) }}"
+- name: Wait for a running re-encryption
+  import_tasks: k3s/reencryption-wait.yml
+  when: role == 'server' and k3s_upgrades
 - name: The others can do without it
   member:
     state: spare

@@ -196,3 +196,26 @@ fn a_single_old_server_rotates_its_key_but_not_with_a_broken_rotate_ca() {
     let refused = shown(&lab.verb(&["certificate", "rotate-ca"]));
     assert!(refused.contains("keeps servers from starting"), "{refused}");
 }
+
+#[test]
+fn no_command_restarts_a_server_while_it_re_encrypts() {
+    let Some(lab) = k3s::lab("87.211", 1, 0, ENCRYPTED) else { return };
+    lab.up(&[]);
+    let newer = k3s::Release::of("v1.36.4+k3s1").write(&lab.dir.path().join("newer/k3s"));
+    let changed_setting = r#"{"config": {"secrets-encryption": true, "debug": true}}"#;
+    let commands: [&[&str]; 4] = [
+        &["restart"],
+        &["reboot", "--all"],
+        &["up", "-e", changed_setting],
+        &["upgrade", "--to", &newer],
+    ];
+    for command in commands {
+        slow_down_reencryption(&lab, 1);
+        run_on_host(&lab, "server1", "rotate-keys");
+        assert!(state(&lab).to_string().contains(r#""reencryption""#), "no rotation is active");
+        let starts = server_starts(&lab).len();
+        lab.verb_ok(command);
+        assert_eq!(server_starts(&lab).len(), starts + 1, "{command:?}");
+        assert_eq!(state(&lab).get("abandoned_reencryptions"), None, "{command:?}");
+    }
+}
