@@ -57,6 +57,6 @@
     - name: Where it is
       template:
         src: k3s/datastore.yaml.j2
-        dest: "{{ layout.config_dir }}/config.yaml.d/datastore.yaml"
+        dest: "{{ layout.config_file }}.d/datastore.yaml"
         mode: "0600"
       notify: restart the node

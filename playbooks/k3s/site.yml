@@ -39,7 +39,7 @@
         - name: Where the others are
           template:
             src: k3s/bootstrap.yaml.j2
-            dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+            dest: "{{ layout.config_file }}.d/bootstrap.yaml"
             mode: "0600"
           vars:
             enter: false
@@ -91,13 +91,13 @@
                 creates: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
             - name: Directory of settings
               file:
-                path: "{{ layout.config_dir }}/config.yaml.d"
+                path: "{{ layout.config_file }}.d"
                 state: directory
                 mode: "0755"
             - name: Found the store
               template:
                 src: k3s/bootstrap.yaml.j2
-                dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+                dest: "{{ layout.config_file }}.d/bootstrap.yaml"
                 mode: "0600"
               vars:
                 enter: true
@@ -152,7 +152,7 @@
         - name: How to enter
           template:
             src: k3s/bootstrap.yaml.j2
-            dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+            dest: "{{ layout.config_file }}.d/bootstrap.yaml"
             mode: "0600"
           vars:
             enter: true
@@ -198,7 +198,7 @@
     - name: How to come back
       template:
         src: k3s/bootstrap.yaml.j2
-        dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+        dest: "{{ layout.config_file }}.d/bootstrap.yaml"
         mode: "0600"
       vars:
         enter: false
@@ -330,7 +330,7 @@
         - name: Where to register
           template:
             src: k3s/register.yaml.j2
-            dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+            dest: "{{ layout.config_file }}.d/bootstrap.yaml"
             mode: "0600"
           when: not node.ready or api_endpoint is defined or join_through_loadbalancer | default(false) | bool
           notify: restart the node
