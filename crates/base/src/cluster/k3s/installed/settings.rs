@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
+use super::super::flags::unknown_setting_warning;
 use super::command::{Command, Flag};
 use crate::yaml;
 
@@ -101,9 +102,12 @@ pub(super) fn of_files<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> S
 
 /// Adds the flags of a command line.
 pub(super) fn add_flags(settings: &mut Settings, flags: &[Flag]) {
-    for flag in flags {
+    for (at, flag) in flags.iter().enumerate() {
         let values = settings.entry(flag.name.clone()).or_default();
-        if !LISTS.contains(&flag.name.as_str()) {
+        // A flag of a newer K3s that is given more than once is taken for a list, so that no value is lost.
+        let is_repeated = flags.iter().take(at).any(|earlier| earlier.name == flag.name);
+        let is_new_list = is_repeated && unknown_setting_warning(&flag.name).is_some();
+        if !LISTS.contains(&flag.name.as_str()) && !is_new_list {
             values.clear();
         }
         values.push(flag.value.clone());
@@ -236,6 +240,12 @@ mod tests {
         });
         let expected = json!({ "tls-san+": ["z"], "debug": false, "tls-san-security": false });
         assert_eq!(changes(&map(other), &settings()), map(expected));
+    }
+
+    #[test]
+    fn a_repeated_flag_of_a_newer_k3s_keeps_all_values() {
+        let config = of_arguments("--future a --future=b --snapshotter x --snapshotter y");
+        assert_eq!(config, map(json!({ "future": ["a", "b"], "snapshotter": "y" })));
     }
 
     #[test]
