@@ -67,7 +67,7 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
                 cluster = state["clusters"].get(self.server.cluster)
                 if cluster:
                     refresh_nodes(state, cluster)
-                if cluster is None or not quorum(state, cluster):
+                if cluster is None or (cluster["members"] and not quorum(state, cluster)):
                     answer = 500, "InternalError"
                 elif response := respond(cluster, self.command, self.path, body):
                     answer = response
