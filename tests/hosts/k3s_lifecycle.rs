@@ -100,15 +100,11 @@ impl Hosts for RealCluster {
         }
         std::fs::remove_dir_all(self.fleet.network.home().join(".config")).expect("removed");
         self.fleet.boot_more(&EMPTY_HOSTS);
-        let mut text = std::fs::read_to_string(&self.inventory).expect("the inventory");
-        for ((old_name, old, _), empty @ (name, new, _)) in HOSTS.into_iter().zip(EMPTY_HOSTS) {
+        for empty @ (name, ..) in EMPTY_HOSTS {
             pods::prepare(&self.fleet, name);
-            text = text.replace(&format!("{NET}.{}", old + 100), &self.add_second_address(empty));
-            text = text
-                .replace(old_name, name)
-                .replace(&format!("{NET}.{old}"), &format!("{NET}.{new}"));
+            self.add_second_address(empty);
         }
-        std::fs::write(&self.inventory, text).expect("written");
+        k3s_lifecycle::move_servers(&self.inventory, NET);
         "empty1"
     }
 

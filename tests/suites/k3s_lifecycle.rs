@@ -6,7 +6,7 @@ use std::process::Output;
 
 use crate::k3s_adopt::{Node, Others};
 use crate::support::k3s::{Release, fake, kubectl};
-use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, ok};
+use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, move_servers, ok};
 
 struct FakeCluster {
     hosts: Others,
@@ -66,27 +66,12 @@ impl Hosts for FakeCluster {
     fn replace_servers_with_empty_hosts(&mut self) -> &'static str {
         let lab = &self.hosts.lab;
         std::fs::remove_dir_all(lab.dir.path().join("config")).unwrap();
-        let move_servers = |path: &PathBuf| {
-            let mut text = std::fs::read_to_string(path)
-                .unwrap()
-                .replace("server", "empty")
-                .replace("emptys", "servers");
-            for (old, new) in [(".1", ".3"), (".11", ".13")] {
-                for number in 1..=3 {
-                    let address = |prefix: &str| format!("{}{prefix}{number}", lab.net);
-                    let pattern =
-                        regex::Regex::new(&format!(r"{}\b", regex::escape(&address(old)))).unwrap();
-                    text = pattern.replace_all(&text, address(new)).into_owned();
-                }
-            }
-            std::fs::write(path, text).unwrap();
-        };
         for server in SERVERS {
             lab.lab("kill", server);
         }
-        move_servers(&lab.inventory);
+        move_servers(&lab.inventory, &lab.net);
         if self.inventory != lab.inventory {
-            move_servers(&self.inventory);
+            move_servers(&self.inventory, &lab.net);
         }
         lab.ok(["exec", "servers", "-m", "ping", "-i", lab.inventory_path()]);
         "empty1"

@@ -41,6 +41,18 @@ pub fn edit(path: &Path, from: &str, to: &str) {
     std::fs::write(path, text.replace(from, to)).expect("written");
 }
 
+/// Renames `serverN` to `emptyN` in an inventory, and moves its addresses in `net` from `.1N` and `.11N` to `.3N`
+/// and `.13N`.
+pub fn move_servers(inventory: &Path, net: &str) {
+    let replace = |text: &str, pattern: &str, to: &str| {
+        regex::Regex::new(pattern).expect("a pattern").replace_all(text, to).into_owned()
+    };
+    let text = std::fs::read_to_string(inventory).expect("the inventory");
+    let text = replace(&text, r"\bserver([123])\b", "empty$1");
+    let text = replace(&text, &format!(r"({}\.1?)1([123])\b", regex::escape(net)), "${1}3$2");
+    std::fs::write(inventory, text).expect("written");
+}
+
 /// Runs a command on the cluster's inventory, prints how long it took, and returns its output.
 #[track_caller]
 pub fn ok(hosts: &impl Hosts, args: &[&str]) -> String {
