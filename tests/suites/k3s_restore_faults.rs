@@ -91,6 +91,7 @@ fn settings_that_cannot_work_are_refused_before_anything_stops() {
         "agent-token-file: /no/such/file",
         "server3: `agent-token-file` is /no/such/file",
     );
+    refuse("server1", "node-ip: 10.0.0.331", "server1: the node address 10.0.0.331 is not");
     refuse("server3", "data-dir: data", "server3: `data-dir` is the relative path");
     refuse("server2", "disable: [traefik", "config.yaml is not valid YAML");
     refuse("server2", "datastore-endpoint: postgres://db.example.com/k3s", "external datastore");

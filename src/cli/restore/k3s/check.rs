@@ -106,9 +106,14 @@ fn settings_problems(server: &Server, inventory_address: Option<&str>) -> Vec<St
         .and_then(|installed| installed.settings.get("node-ip"));
     let address = set.and_then(|values| values.first()?.split(',').next()).or(inventory_address);
     let parse = |text: &str| text.trim().parse::<std::net::IpAddr>().ok();
-    if let Some(address) = address.and_then(parse)
-        && !address.is_loopback()
-        && !server.facts.addresses.iter().any(|own| parse(own) == Some(address))
+    let is_own = |address: std::net::IpAddr| {
+        address.is_loopback()
+            || server.facts.addresses.iter().any(|own| parse(own) == Some(address))
+    };
+    // The inventory may have a host name, which is not written into the configuration.
+    let is_name = |text: &str| text.contains(char::is_alphabetic) && !text.contains(':');
+    if let Some(address) = address.filter(|address| !is_name(address))
+        && !parse(address).is_some_and(is_own)
     {
         problems.push(format!(
             "the node address {address} is not an address of this host ({}); correct `node-ip`, or bring its interface up",
