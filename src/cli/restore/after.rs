@@ -57,7 +57,8 @@ impl Verb<'_> {
             self.keep_what_goes(servers, work).await?;
         }
         drive.run(servers, work).await?;
-        if self.is_k3s() && intent.operation == Operation::Rollback && intent.cluster.is_some() {
+        let undid_reset = intent.operation == Operation::Rollback && intent.cluster.is_some();
+        if self.is_k3s() && undid_reset && serving(servers).is_some() {
             self.tell("caches", STALE_CACHES)?;
         }
         if let Some(agreed) = self.agree(servers).await? {
