@@ -22,7 +22,7 @@ const AWAY_TIME: Duration = Duration::from_secs(20);
 const LOG_LINES: u32 = 20;
 
 /// How many lines of K3s's log are searched for the cause …
-const K3S_LOG_LINES: u32 = crate::cluster::k3s::log::SEARCHED_LINES;
+const K3S_LOG_LINES: u32 = 20_000;
 
 /// … and how many of its last ones are shown.
 const K3S_SHOWN_LINES: usize = 8;

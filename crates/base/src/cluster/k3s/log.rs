@@ -3,8 +3,8 @@
 //! A K3s that crashes is restarted within seconds, and one crash may print thousands of lines of stack
 //! traces, so the cause is rarely among the last lines.
 
-/// How many lines of a service's log are searched.
-pub const SEARCHED_LINES: u32 = 20_000;
+/// How many lines of a service's log are searched. One crash of an idle K3s 1.21 printed 35,000.
+pub const SEARCHED_LINES: u32 = 100_000;
 
 /// How many of the last lines are kept, whatever they say.
 const TAIL_LINES: usize = 150;

@@ -134,9 +134,11 @@ async fn reload() -> HostResult<()> {
 
 pub(super) async fn log(name: &str, lines: u32) -> HostResult<String> {
     let (unit, lines) = (format!("--unit={}", unit_of(name)), format!("--lines={lines}"));
-    let output =
-        ask(&["journalctl", "--no-pager", "--quiet", "--output=short-iso", &unit, &lines]).await?;
-    Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
+    // Newest first, so that the limit on a command's output cuts off the oldest lines.
+    let argv =
+        ["journalctl", "--no-pager", "--quiet", "--reverse", "--output=short-iso", &unit, &lines];
+    let output = ask(&argv).await?;
+    Ok(String::from_utf8_lossy(&output.stdout).lines().rev().collect::<Vec<_>>().join("\n"))
 }
 
 #[cfg(test)]
