@@ -3,23 +3,23 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::view::{ClusterView, DiskView};
-use crate::error::chain;
-use crate::node::client;
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
-use crate::rpc::client::{TlsFiles, connect};
+use k3sup_rs_cluster::view::{ClusterView, DiskView};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_node::node::client;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_store::rpc::client::{TlsFiles, connect};
 
-/// To [`crate::protocol::Read::Disk`]. Blocks.
+/// To [`k3sup_rs_cluster::protocol::Read::Disk`]. Blocks.
 pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     client::disk_view(Path::new(data_dir)).map_err(|error| HostError::io("read", data_dir, &error))
 }
 
-/// To [`crate::protocol::Read::LogEnd`]. Blocks.
-pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<crate::cluster::restore::LogEnd>> {
-    let data = crate::node::identity::DataDir::new(data_dir);
+/// To [`k3sup_rs_cluster::protocol::Read::LogEnd`]. Blocks.
+pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<k3sup_rs_cluster::restore::LogEnd>> {
+    let data = k3sup_rs_node::node::identity::DataDir::new(data_dir);
     let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
-    crate::raft::reset::log_end(&data.store(), &data.db()).map_err(failed)
+    k3sup_rs_store::raft::reset::log_end(&data.store(), &data.db()).map_err(failed)
 }
 
 /// Returns the files of the administrator's client certificate on a server.
@@ -33,7 +33,7 @@ pub(super) fn tls_files(data_dir: &str) -> TlsFiles {
     }
 }
 
-/// To [`crate::protocol::Read::StoreHash`].
+/// To [`k3sup_rs_cluster::protocol::Read::StoreHash`].
 pub(crate) async fn store_hash(
     data_dir: &str,
     endpoint: &str,
@@ -48,7 +48,7 @@ pub(crate) async fn store_hash(
     }
 }
 
-/// To [`crate::protocol::Read::Cluster`].
+/// To [`k3sup_rs_cluster::protocol::Read::Cluster`].
 pub(crate) async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<ClusterView>>> {
     match client::cluster_view(Path::new(data_dir), supervisor).await {
         Ok(view) => Ok(view.map(Box::new)),
@@ -56,26 +56,26 @@ pub(crate) async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<
     }
 }
 
-/// To [`crate::protocol::Read::Ready`].
+/// To [`k3sup_rs_cluster::protocol::Read::Ready`].
 pub(crate) async fn ready(data_dir: &str, supervisor: &str, timeout_ms: u64) -> Result<(), String> {
     client::ready(Path::new(data_dir), supervisor, Duration::from_millis(timeout_ms)).await
 }
 
-/// Makes [`crate::protocol::Change::RemoveMember`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::RemoveMember`].
 pub(crate) async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostResult<()> {
     client::remove_member(Path::new(data_dir), supervisor, id)
         .await
         .map_err(|error| HostError::other(format!("cannot remove member {id}: {}", chain(&error))))
 }
 
-/// Makes [`crate::protocol::Change::HandOver`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::HandOver`].
 pub(crate) async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
     client::hand_over(Path::new(data_dir), supervisor)
         .await
         .map_err(|error| HostError::other(format!("no other server takes over: {}", chain(&error))))
 }
 
-/// Makes [`crate::protocol::Change::ForgetNode`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::ForgetNode`].
 pub(crate) async fn forget_node(data_dir: &str, supervisor: &str, name: &str) -> HostResult<()> {
     client::delete_node(Path::new(data_dir), supervisor, name)
         .await

@@ -28,7 +28,7 @@ pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceActio
 pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
 pub use store::{StoreEndpoint, StoreMaintenance, StoreStatus};
 
-use crate::cluster::layout::K3sNode;
+use crate::layout::K3sNode;
 
 /// The first words of an executor's command line.
 pub const COMMAND: [&str; 2] = ["host", "--marker"];

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{quorum, survives};
 use super::view::ClusterView;
 
 /// Which rule a finding is about.
@@ -130,7 +130,7 @@ pub fn node_of(member_name: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::MemberView;
+    use crate::view::MemberView;
 
     fn view(healthy: &[bool]) -> ClusterView {
         let member = |(n, healthy): (usize, &bool)| MemberView {

@@ -17,10 +17,10 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::host::users;
-use crate::limits::OUTPUT_BYTES_MAX;
-use crate::protocol::error::HostResult;
-use crate::protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
+use crate::users;
+use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
 
 /// For a command that names no time of its own.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
@@ -137,7 +137,7 @@ fn written(script: &[u8]) -> HostResult<TempPath> {
     write().map_err(|error| HostError::io("write", "a script", &error))
 }
 
-/// Makes [`crate::protocol::Change::Run`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::Run`].
 pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
     if !spec.strict {
         return run(spec).await;

@@ -5,10 +5,10 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 
-use crate::host::serve::Host;
-use crate::host::{files, users};
-use crate::protocol::error::HostResult;
-use crate::protocol::{Cgroups, Facts};
+use crate::serve::Host;
+use crate::{files, users};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Cgroups, Facts};
 
 /// Everything of [`Facts`].
 pub(crate) async fn read(host: &Host) -> HostResult<Facts> {
@@ -43,7 +43,7 @@ fn gather(
     // A lab host runs no containers, so the machine's cgroups say nothing about it.
     let under_root = |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
     Ok(Facts {
-        k3s: super::k3s::installed(lab_root, &hostname),
+        k3s: crate::installed_k3s(lab_root, &hostname),
         hostname,
         machine_id: match &lab {
             Some(lab) => lab.machine_id.clone(),
@@ -90,7 +90,7 @@ struct Lab {
 impl Lab {
     fn of(root: &Path) -> Self {
         let text = fs::read(root.join("lab.json")).unwrap_or_default();
-        let host: Option<crate::lab::LabHost> = serde_json::from_slice(&text).ok();
+        let host: Option<k3sup_rs_lab::LabHost> = serde_json::from_slice(&text).ok();
         let directory = root.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Self {
             name: host.as_ref().map_or(directory, |host| host.name.clone()),
@@ -233,7 +233,7 @@ fn default_interface(table: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::services::Manager;
+    use crate::services::Manager;
 
     #[tokio::test]
     async fn this_machine_is_described() {

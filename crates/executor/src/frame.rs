@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zeroize::Zeroizing;
 
-use crate::limits::HOST_FRAME_BYTES_MAX;
+use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 
 /// Why a frame could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -102,7 +102,7 @@ pub(crate) async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::Request;
+    use k3sup_rs_cluster::protocol::Request;
 
     #[tokio::test]
     async fn a_frame_comes_back_as_it_was() {

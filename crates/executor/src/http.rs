@@ -14,14 +14,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::host::files::{self, Digester};
-use crate::host::serve::blocking;
-use crate::limits::OUTPUT_BYTES_MAX;
-use crate::pki::tls::{Shown, certificates, client_believing_anybody};
-use crate::pki::{KeyPairPem, PkiError};
-use crate::protocol::error::HostResult;
-use crate::protocol::{Change, FileContent, HostError, HttpAnswer, HttpRequest, Save};
-use crate::secret::Secret;
+use crate::files;
+use crate::files::Digester;
+use crate::serve::blocking;
+use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
+use k3sup_rs_core::pki::tls::{Shown, certificates, client_believing_anybody};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, HttpAnswer, HttpRequest, Save};
+use k3sup_rs_core::secret::Secret;
 
 /// How often an answer may point elsewhere, as with Python's `urllib`.
 const REDIRECTS_MAX: usize = 10;

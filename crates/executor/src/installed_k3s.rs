@@ -3,8 +3,8 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use crate::cluster::k3s::installed::{Files, Installed, find};
-use crate::limits::YAML_BYTES_MAX;
+use k3sup_rs_cluster::k3s::installed::{Files, Installed, find};
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
 
 /// Every K3s on the host. Blocks.
 pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<Installed> {

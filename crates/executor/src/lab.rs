@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-pub use super::{Request, Response};
-use crate::lab::paths::supervisor_socket;
+pub use k3sup_rs_lab::supervisor::{Request, Response};
+use k3sup_rs_lab::paths::supervisor_socket;
 
 /// Sends one request to the supervisor of the host whose directory is `root` and waits at most
 /// `timeout` for the answer.

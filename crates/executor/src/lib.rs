@@ -22,7 +22,7 @@ mod services;
 mod snapshots;
 mod users;
 
-pub use k3sup_rs_base::protocol;
+pub use k3sup_rs_cluster::protocol;
 pub use measure::certificates;
 pub use serve::{Host, serve};
 pub(crate) use users::user_name;

@@ -7,9 +7,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::host::files;
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, HostErrorKind, LockHolder};
+use crate::files;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, LockHolder};
 
 /// A renewal is written when this part of the time is over: not with every change.
 const RENEW_AFTER_DIVISOR: u64 = 4;

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use if_addrs::IfAddr;
 
-use crate::host::{commands, users};
-use crate::protocol::{Machine, Mount, Nic, NicAddress};
+use crate::{commands, users};
+use k3sup_rs_cluster::protocol::{Machine, Mount, Nic, NicAddress};
 
 /// Everything of [`Machine`]. `release`: the assignments of `/etc/os-release`.
 pub(super) fn machine(release: &HashMap<String, String>) -> Machine {

@@ -6,11 +6,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::host::commands;
-use crate::host::serve::Host;
-use crate::limits::PACKAGES_TIMEOUT_MS;
-use crate::protocol::error::HostResult;
-use crate::protocol::{CommandSpec, HostError, PackageAction, PackageFacts};
+use crate::commands;
+use crate::serve::Host;
+use k3sup_rs_core::limits::PACKAGES_TIMEOUT_MS;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, PackageAction, PackageFacts};
 
 /// How long a question to a package manager may take, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;
@@ -219,7 +219,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::host::services;
+    use crate::services;
 
     fn names(list: &[&str]) -> Vec<String> {
         list.iter().map(ToString::to_string).collect()

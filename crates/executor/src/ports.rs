@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use crate::protocol::error::HostResult;
-use crate::protocol::{COMMAND, HostError, Listener};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{COMMAND, HostError, Listener};
 
 /// How long an executor that nobody talks to any more may take to end.
 const LEAVING_TIME: Duration = Duration::from_secs(3);

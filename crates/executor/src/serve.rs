@@ -7,16 +7,18 @@ use futures::StreamExt as _;
 use futures::stream;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::host::frame::{self, FrameError};
-use crate::host::lock::LockGuard;
-use crate::host::measure::{Doors, measure};
-use crate::host::services::Manager;
-use crate::host::{busy, cluster, commands, facts, files, http, k3s, packages, snapshots, users};
-use crate::node::ports;
-use crate::protocol::error::HostResult;
-use crate::protocol::{
-    Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response,
-};
+use crate::frame;
+use crate::frame::FrameError;
+use crate::lock::LockGuard;
+use crate::measure::{Doors, measure};
+use crate::services::Manager;
+use crate::{busy, commands, facts, files, http, packages, users};
+use k3sup_rs_builtin::host as cluster;
+use k3sup_rs_k3s::host as k3s;
+use k3sup_rs_node_admin::snapshots;
+use crate::ports;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response};
 
 /// How many reads of one request are under way at the same time.
 const READS_AT_ONCE: usize = 16;
@@ -211,7 +213,7 @@ impl Host {
                 blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
             }
             Change::MaintainStore { endpoint, step } => {
-                super::maintenance::maintain(&endpoint, step).await?;
+                k3sup_rs_node_admin::maintenance::maintain(&endpoint, step).await?;
             }
             Change::SaveK3sSnapshot { node, base } => {
                 let saved = k3s::snapshots::save(self.lab_root.as_deref(), &node, &base).await;
@@ -234,7 +236,7 @@ impl Host {
         match request {
             Request::Hello { .. } => Response::Welcome {
                 protocol: PROTOCOL_VERSION,
-                version: crate::version::own().to_owned(),
+                version: k3sup_rs_core::version::own().to_owned(),
             },
             Request::Read(reads) => {
                 let answers = stream::iter(reads).map(|read| self.read(read));
@@ -341,7 +343,7 @@ fn too_long(response: &Response, length: usize) -> Response {
                 Ok(Done::Output(output)) => {
                     let (stdout, stderr) = Default::default();
                     let output = output.clone();
-                    Ok(Done::Output(crate::protocol::Output {
+                    Ok(Done::Output(k3sup_rs_cluster::protocol::Output {
                         stdout,
                         stderr,
                         truncated: true,

@@ -5,9 +5,9 @@
 
 use std::path::Path;
 
-use crate::host::commands;
-use crate::protocol::error::HostResult;
-use crate::protocol::{CommandSpec, HostError, HostErrorKind, UserFacts};
+use crate::commands;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, UserFacts};
 
 /// How long `getent` may take, in milliseconds.
 const TOOL_TIMEOUT_MS: u64 = 60_000;

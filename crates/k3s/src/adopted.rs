@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json, json};
 
-use super::super::layout::Role;
+use k3sup_rs_cluster::layout::Role;
 use super::flags;
-use super::installed::{Installed, as_config};
+use k3sup_rs_cluster::k3s::installed::{Installed, as_config};
 
 /// Settings that are a node's own, not its role's.
 const OF_A_NODE: [&str; 10] = [

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
-use super::super::layout::{Duties, Role};
+use k3sup_rs_cluster::layout::{Duties, Role};
 
 /// Settings of servers and agents (k3s `pkg/cli/cmds/agent.go`).
 const NODE: &[&str] = &[
@@ -225,7 +225,7 @@ pub fn unknown_setting_warning(name: &str) -> Option<String> {
     if known().chain(OWN.iter().map(|(own, _)| *own)).any(|known| known == name) {
         return None;
     }
-    let suggestion = crate::yaml::did_you_mean(name, known())
+    let suggestion = k3sup_rs_core::yaml::did_you_mean(name, known())
         .map(|near| format!(": did you mean `{near}`?"))
         .unwrap_or_default();
     Some(format!("`{name}` is not a K3s setting that this k3sup-rs knows{suggestion}"))

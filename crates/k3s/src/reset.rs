@@ -3,8 +3,8 @@
 //! The reset must run with the settings of the service: with another `--data-dir` it resets the wrong directory, and
 //! with another `--node-ip` the member gets an address that the service then rejects.
 
-use super::installed::Installed;
-use crate::secret::Secret;
+use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_core::secret::Secret;
 
 /// The token that a reset uses instead of the service's.
 #[derive(Clone, Copy, Debug)]

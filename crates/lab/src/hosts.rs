@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::paths::{HostPaths, labs_dir, private_dir, subdirectories};
 use super::process::Process;
 use super::{LabError, SSH_PORT, keys};
-use crate::store::fs::write_atomic;
+use k3sup_rs_core::fs::write_atomic;
 
 /// How long a lab host may take to answer on its port: nobody waits so long for one that ended.
 const START_LIMIT: Duration = Duration::from_secs(120);

@@ -9,7 +9,7 @@ use russh::keys::{Algorithm, PrivateKey};
 
 use super::paths::{HostPaths, private_dir};
 use super::{LabError, SSH_PORT};
-use crate::store::fs::write_atomic;
+use k3sup_rs_core::fs::write_atomic;
 
 /// Reads a key, or makes it when there is none.
 pub(super) fn read_or_make(path: &Path) -> Result<PrivateKey, LabError> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::LabError;
-use crate::store::fs::write_atomic;
+use k3sup_rs_core::fs::write_atomic;
 
 /// A process that a pid file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

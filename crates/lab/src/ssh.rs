@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 
-use super::ROOT_VARIABLE;
+use k3sup_rs_executor::lab::ROOT_VARIABLE;
 
 /// Accepts connections until the process ends.
 pub(super) async fn serve(

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use tonic::{Code, Status};
 
-use super::measure::metrics;
-use crate::cluster::checks::counters;
-use crate::limits::{CLIENT_PORT, K3S_METRICS_PORT};
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus};
-use crate::rpc::client::{Client, connect};
-use crate::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_executor::measure::metrics;
+use k3sup_rs_cluster::checks::counters;
+use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus};
+use k3sup_rs_store::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 
 /// The pause between attempts: short, so that no moment is missed in which etcd is up.
@@ -26,7 +26,7 @@ const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The lifetime of the lease that tests whether writes succeed.
 const PROBE_LEASE_S: i64 = 5;
 
-/// To [`crate::protocol::Measure::Store`].
+/// To [`k3sup_rs_cluster::protocol::Measure::Store`].
 pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> {
     let ask = |mut client: Client| async move {
         let answer = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();
@@ -71,7 +71,7 @@ async fn quota_from_metrics(endpoint: &StoreEndpoint) -> Option<u64> {
     None
 }
 
-/// Makes [`crate::protocol::Change::MaintainStore`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::MaintainStore`].
 pub(crate) async fn maintain(endpoint: &StoreEndpoint, step: StoreMaintenance) -> HostResult<()> {
     match step {
         StoreMaintenance::Compact { revision } => {
@@ -141,9 +141,9 @@ where
 {
     let failed = |why: &str| HostError::other(format!("cannot {what}: {why}"));
     let files = if endpoint.is_k3s {
-        super::k3s::store_tls_files(&endpoint.data_dir)
+        k3sup_rs_k3s::host::store_tls_files(&endpoint.data_dir)
     } else {
-        super::cluster::tls_files(&endpoint.data_dir)
+        k3sup_rs_builtin::host::tls_files(&endpoint.data_dir)
     };
     let url = |address: &String| format!("https://{address}:{CLIENT_PORT}");
     let urls: Vec<String> = endpoint.addresses.iter().map(url).collect();

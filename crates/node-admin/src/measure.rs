@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cluster::view::CertificateView;
-use crate::error::chain;
-use crate::node::client;
-use crate::node::http::{Connector, HttpError};
-use crate::pki::inspect::Facts;
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, MetricsSource};
+use k3sup_rs_cluster::view::CertificateView;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_node::node::client;
+use k3sup_rs_node::node::http::{Connector, HttpError};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, MetricsSource};
 
 /// Where certificates are, under a data directory of ours or of K3s.
 const DIRECTORIES: [&str; 8] = [
@@ -66,7 +66,7 @@ fn view(root: &Path, file: &Path) -> Option<CertificateView> {
 }
 
 /// The counters' text; `None` when nobody answers.
-pub(in crate::host) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>> {
+pub(crate) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>> {
     match source {
         MetricsSource::Embedded { data_dir, authority } => {
             let asked = client::metrics(Path::new(data_dir), authority).await;

@@ -4,18 +4,18 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
 
-use super::files::absolute;
-use crate::cluster::snapshots::{SnapshotName, SnapshotView};
-use crate::error::chain;
-use crate::node::database::bump_revision;
-use crate::node::snapshots::inspect::{content, glance, inspect};
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
+use k3sup_rs_executor::files::absolute;
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_node::node::database::bump_revision;
+use k3sup_rs_node::node::snapshots::inspect::{content, glance, inspect};
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// Most snapshots of one directory that are listed: the newest ones.
 const LISTED_MAX: usize = 1000;
 
-/// To [`crate::protocol::Read::Snapshot`]. Blocks while all of it is read.
+/// To [`k3sup_rs_cluster::protocol::Read::Snapshot`]. Blocks while all of it is read.
 pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
     let path = absolute(path)?;
     match inspect(path) {
@@ -25,7 +25,7 @@ pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
     }
 }
 
-/// Makes [`crate::protocol::Change::UnpackSnapshot`]. Blocks.
+/// Makes [`k3sup_rs_cluster::protocol::Change::UnpackSnapshot`]. Blocks.
 pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     write_copy(path, to, |mut from, mut copy| {
         from.rewind()?;
@@ -33,7 +33,7 @@ pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     })
 }
 
-/// Makes [`crate::protocol::Change::BumpSnapshot`]. Blocks.
+/// Makes [`k3sup_rs_cluster::protocol::Change::BumpSnapshot`]. Blocks.
 pub(crate) fn bump(path: &str, to: &str, revision: i64) -> HostResult<()> {
     write_copy(path, to, |from, copy| {
         bump_revision(from, copy, revision)
@@ -59,7 +59,7 @@ fn write_copy(
     File::open(beside).and_then(|dir| dir.sync_all()).map_err(failed)
 }
 
-/// To [`crate::protocol::Read::Snapshots`]. Blocks.
+/// To [`k3sup_rs_cluster::protocol::Read::Snapshots`]. Blocks.
 pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let (dir, metadata) = (absolute(dir)?, absolute(metadata)?);
     let failed = |error: io::Error| HostError::io("list", dir.display(), &error);
@@ -95,7 +95,7 @@ fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
             ..SnapshotView::default()
         },
     };
-    if let Some(noted) = crate::node::snapshots::noted(noted).filter(|noted| view.is_still(noted)) {
+    if let Some(noted) = k3sup_rs_node::node::snapshots::noted(noted).filter(|noted| view.is_still(noted)) {
         view.complete(noted);
     }
     Some(view)

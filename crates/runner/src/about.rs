@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use chrono::{DateTime, Local};
 use serde_json::{Value as Json, json};
 
-use crate::playbook::Layer;
-use crate::template::Var;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::template::Var;
 
 /// Ansible's `template_…` of the file at `path`, which goes to `dest`; and `ansible_managed`, where
 /// `ansible.cfg` has words for it.

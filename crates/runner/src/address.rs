@@ -5,13 +5,11 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::cluster::k3s::flags;
-use crate::cluster::layout::{Distribution, Duties, K3sNode, Layout, Role, kept};
-use crate::limits::{
-    AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, KUBELET_PORT, PEER_PORT, SUPERVISOR_PORT,
-};
-use crate::protocol::{Facts, Read};
-use crate::template::{Engine, Vars};
+use k3sup_rs_k3s::flags;
+use k3sup_rs_cluster::layout::{Distribution, Duties, K3sNode, Layout, Role, kept};
+use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, KUBELET_PORT, PEER_PORT, SUPERVISOR_PORT};
+use k3sup_rs_cluster::protocol::{Facts, Read};
+use k3sup_rs_ansible::template::{Engine, Vars};
 
 /// Where a host's node is, and how it is asked.
 #[derive(Clone, Debug)]
@@ -191,7 +189,7 @@ fn k3s_listens(
     if is_lab && role == Role::Agent { Vec::new() } else { listens }
 }
 
-/// What a node listens on: as [`crate::node::config`] and the templates of its configuration say.
+/// What a node listens on: as [`k3sup_rs_node::node::config`] and the templates of its configuration say.
 fn listens(
     engine: &Engine,
     vars: &Vars,

@@ -10,12 +10,12 @@ use super::fleet::Fleet;
 use super::gather::lost;
 use super::login;
 use super::vars::PlayVars;
-use crate::error::{ExitCode, Failure};
-use crate::inventory::PatternError;
-use crate::plan::keywords;
-use crate::playbook::{Layer, Play, Playbook, Text, layer, read_vars};
-use crate::template::{ErrorKind, OMIT, Var, Vars};
-use crate::yaml::report;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::PatternError;
+use k3sup_rs_ansible::plan::keywords;
+use k3sup_rs_ansible::playbook::{Layer, Play, Playbook, Text, layer, read_vars};
+use k3sup_rs_ansible::template::{ErrorKind, OMIT, Var, Vars};
+use k3sup_rs_core::yaml::report;
 
 /// The control machine, where the inventory has no host of this name.
 pub(super) const LOCALHOST: &str = "localhost";

@@ -4,8 +4,8 @@ use serde_json::Value as Json;
 
 use super::play::Playing;
 use super::{Options, Run};
-use crate::playbook::program::TaskStep;
-use crate::playbook::{Setting, WaveSize};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Setting, WaveSize};
 
 impl Run<'_> {
     /// Whether `step` or its template speaks of the variable `word`.

@@ -5,18 +5,21 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 
-use super::address::{Place, duties, said, said_address, said_vip, server_port, server_url};
+use super::address::Place;
+use k3sup_rs_k3s::duties;
+use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_port, server_url};
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
-use crate::cluster::bootstrap::{self, Action, BootstrapPlan, Observation};
-use crate::cluster::layout::{Distribution, Duties, Role};
-use crate::cluster::safety::SafetyFinding;
-use crate::cluster::view::{ClusterView, DiskView};
-use crate::limits::SUPERVISOR_PORT;
-use crate::pki::token::{Token, TokenError};
-use crate::protocol::Observed;
-use crate::secret::Secret;
-use crate::template::{Engine, Var};
+use k3sup_rs_cluster::bootstrap;
+use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
+use k3sup_rs_cluster::layout::{Distribution, Duties, Role};
+use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::view::{ClusterView, DiskView};
+use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_core::pki::token::{Token, TokenError};
+use k3sup_rs_cluster::protocol::Observed;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::{Engine, Var};
 
 /// Names that are not known before the hosts were looked at.
 pub(super) const LATER: &[&str] =

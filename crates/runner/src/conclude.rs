@@ -8,9 +8,9 @@ use super::gather::lost;
 use super::host::HostRun;
 use super::job::{Item, Job, Outcome, Stage};
 use super::play::Playing;
-use crate::plan::{is_restricted_variable, keywords};
-use crate::playbook::program::{Caught, Program, TaskStep};
-use crate::template::Var;
+use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
+use k3sup_rs_ansible::playbook::program::{Caught, Program, TaskStep};
+use k3sup_rs_ansible::template::Var;
 
 /// Modules whose facts are variables and nothing else.
 const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];

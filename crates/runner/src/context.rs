@@ -13,10 +13,10 @@ use super::fleet::FleetHost;
 use super::journal::{Ending, Journal};
 use super::library::Library;
 use super::mask::Masker;
-use crate::error::Failure;
-use crate::playbook::{Playbook, Setting, Text};
-use crate::remote::{RemoteError, Session};
-use crate::template::Engine;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::{Playbook, Setting, Text};
+use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_ansible::template::Engine;
 
 /// Opens sessions on hosts.
 pub trait Connector: Send + Sync {

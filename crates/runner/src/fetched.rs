@@ -11,10 +11,10 @@ use sha1::Digest as _;
 use super::context::Context;
 use super::host::HostRun;
 use super::texts::place_here;
-use crate::modules::{Fetched, FetchedKind};
-use crate::playbook::Place;
-use crate::protocol::{Observed, Read};
-use crate::remote::RemoteError;
+use k3sup_rs_ansible::modules::{Fetched, FetchedKind};
+use k3sup_rs_ansible::playbook::Place;
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_ssh::RemoteError;
 
 /// Longest part that is read at once, in bytes.
 const PART_BYTES: u32 = 4 * 1024 * 1024;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::cluster::layout::{Distribution, Role};
-use crate::inventory::{PatternError, select_among};
-use crate::secret::Secret;
-use crate::template::{Outside, Var, Vars};
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_ansible::inventory::{PatternError, select_among};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::{Outside, Var, Vars};
 
 /// Hosts, groups and what is provisioned on them.
 #[derive(Clone, Debug, Default)]
@@ -72,7 +72,7 @@ impl FleetHost {
 }
 
 impl Fleet {
-    /// The hosts of `pattern`; see [`crate::inventory::select`]. The product's own groups
+    /// The hosts of `pattern`; see [`k3sup_rs_ansible::inventory::select`]. The product's own groups
     /// are there even when the inventory has none of their hosts.
     pub fn select(&self, pattern: &str) -> Result<Vec<String>, PatternError> {
         Ok(self.select_among(pattern, false)?.into_iter().map(str::to_owned).collect())

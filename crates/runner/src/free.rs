@@ -18,8 +18,8 @@ use super::job::Job;
 use super::perform::{carry_out, plan_job};
 use super::play::Playing;
 use super::task::FOR_ALL;
-use crate::error::Failure;
-use crate::playbook::program::{Program, Step, TaskStep};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::program::{Program, Step, TaskStep};
 
 /// How far a host is.
 struct Walk {

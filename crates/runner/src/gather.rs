@@ -8,14 +8,14 @@ use super::host::HostRun;
 use super::items::turns;
 use super::job;
 use super::vars::{PlayVars, Scope};
-use crate::cluster::fence::{FENCE, Fence};
-use crate::cluster::layout::Role;
-use crate::error::{ExitCode, Failure};
-use crate::plan;
-use crate::playbook::program::{Program, TaskStep};
-use crate::playbook::{Layer, Playbook};
-use crate::protocol::{Observed, Read};
-use crate::remote::RemoteError;
+use k3sup_rs_cluster::fence::{FENCE, Fence};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::plan;
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{Layer, Playbook};
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_ssh::RemoteError;
 
 /// Longest fence that is looked at.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;

@@ -11,10 +11,10 @@ use super::host::HostRun;
 use super::items::turns;
 use super::job::Outcome;
 use super::vars::PlayVars;
-use crate::plan::keywords;
-use crate::playbook::Layer;
-use crate::playbook::program::TaskStep;
-use crate::template::{Var, is_safe_name};
+use k3sup_rs_ansible::plan::keywords;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Var, is_safe_name};
 
 impl Run<'_> {
     /// Takes in the host or group that a task of the host at `owner` made.

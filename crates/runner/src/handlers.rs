@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::Run;
 use super::pending;
 use super::play::Playing;
-use crate::error::Failure;
-use crate::playbook::program::{Flow, Step, TaskStep};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::program::{Flow, Step, TaskStep};
 
 impl Run<'_> {
     /// Runs the handlers that were notified, in their order.

@@ -12,14 +12,14 @@ use super::fleet::FleetHost;
 use super::learned::Gathered;
 use super::notes::Notes;
 use super::reconnect::{Locking, Made};
-use crate::cluster::layout::Distribution;
-use crate::modules::World;
-use crate::plan::{affects, is_cheap, is_of_files, moves_by_itself};
-use crate::playbook::Layer;
-use crate::playbook::program::Flow;
-use crate::protocol::{Change, Done, Facts, HostError, Observed, Read};
-use crate::remote::{RemoteError, Session};
-use crate::template::Var;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_ansible::modules::World;
+use k3sup_rs_ansible::plan::{affects, is_cheap, is_of_files, moves_by_itself};
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::playbook::program::Flow;
+use k3sup_rs_cluster::protocol::{Change, Done, Facts, HostError, Observed, Read};
+use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_ansible::template::Var;
 
 /// In the place of a user: the session of an earlier login that has the run's notes.
 const KEEPER: &str = "";

@@ -7,10 +7,10 @@ use super::Run;
 use super::event::{Event, Status, TaskResult};
 use super::job::{Outcome, Stage};
 use super::play::Playing;
-use crate::modules::Input;
-use crate::playbook::program::{Program, TaskStep};
-use crate::playbook::{From, Later, Layer, open};
-use crate::template::Trust;
+use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{From, Later, Layer, open};
+use k3sup_rs_ansible::template::Trust;
 
 /// What several hosts include in the same way.
 struct Group {

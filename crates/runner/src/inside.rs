@@ -9,10 +9,10 @@ use super::context::Context;
 use super::event::Status;
 use super::job::{Outcome, Stage};
 use super::judge::judge;
-use crate::modules::Input;
-use crate::playbook::program::TaskStep;
-use crate::playbook::{Layer, check_arguments, layer, read_vars};
-use crate::template::{Var, Vars, tagged_unsafe, unsafe_content};
+use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, check_arguments, layer, read_vars};
+use k3sup_rs_ansible::template::{Var, Vars, tagged_unsafe, unsafe_content};
 
 /// How `step` goes on with `input`: what concerns the run alone has ended.
 pub(super) fn stage(
@@ -61,7 +61,7 @@ fn included(
     let mut names = Vec::new();
     let mut take = |name: &str| -> Result<(), String> {
         let found = context.library.vars_at(name, place)?;
-        let more = read_vars(&found.file).map_err(|findings| crate::yaml::report(&findings))?;
+        let more = read_vars(&found.file).map_err(|findings| k3sup_rs_core::yaml::report(&findings))?;
         let path = std::path::absolute(&found.origin).unwrap_or_else(|_| (&found.origin).into());
         names.push(json!(path));
         vars.extend(more);
@@ -105,7 +105,7 @@ fn included(
 /// Tags the values in `data` as `!unsafe` one by one, so that its mappings can still be merged.
 fn with_unsafe_leaves(data: &Json) -> Json {
     match data {
-        Json::Object(map) if !map.is_empty() && !map.contains_key(crate::yaml::UNSAFE_KEY) => {
+        Json::Object(map) if !map.is_empty() && !map.contains_key(k3sup_rs_core::yaml::UNSAFE_KEY) => {
             Json::Object(
                 map.iter().map(|(key, item)| (key.clone(), with_unsafe_leaves(item))).collect(),
             )

@@ -6,12 +6,12 @@ use serde_json::Value as Json;
 use super::begin::{LOCAL, select};
 use super::fleet::Fleet;
 use super::library::{Found, Library};
-use crate::cluster::layout::Distribution;
-use crate::error::{ExitCode, Failure};
-use crate::playbook::program::{Program, TaskStep};
-use crate::playbook::{Play, Playbook, Text, read_vars};
-use crate::template::{Engine, Var, Vars};
-use crate::yaml::{Finding, Mark, report};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{Play, Playbook, Text, read_vars};
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_core::yaml::{Finding, Mark, report};
 
 /// Looks at everything that a run of `playbook` on `fleet` would read on this machine.
 ///
@@ -49,9 +49,9 @@ pub(super) fn read(
     distribution: Distribution,
     name: &str,
 ) -> Result<(Found, Playbook), Failure> {
-    let found = super::k3s::playbook(library, distribution, name)?;
+    let found = k3sup_rs_k3s::prepare::playbook(library, distribution, name)?;
     let playbook =
-        crate::playbook::parse(&found.file, library).map_err(|findings| bad(report(&findings)))?;
+        k3sup_rs_ansible::playbook::parse(&found.file, library).map_err(|findings| bad(report(&findings)))?;
     Ok((found, playbook))
 }
 

@@ -4,10 +4,10 @@ use serde_json::{Map, Value as Json, json};
 
 use super::context::Context;
 use super::job::Outcome;
-use crate::playbook::program::TaskStep;
-use crate::playbook::{Layer, Loop};
-use crate::secret::MASK;
-use crate::template::{Evaluated, TemplateError, Trust, Var, Vars};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, Loop};
+use k3sup_rs_core::secret::MASK;
+use k3sup_rs_ansible::template::{Evaluated, TemplateError, Trust, Var, Vars};
 
 /// One turn of a loop; a task without one has a single turn that sets nothing.
 #[derive(Clone, Debug, Default)]

@@ -12,15 +12,16 @@ use super::inside;
 use super::items::{Turn, turns};
 use super::supply;
 use super::vars::Scope;
-use crate::modules::Input;
-use crate::plan::{self, PlannedTask, keywords};
-use crate::playbook::program::TaskStep;
-use crate::playbook::{Layer, Text};
-use crate::protocol::Change;
-use crate::remote::RemoteError;
-use crate::secret::MASK;
-use crate::template::{ErrorKind, TemplateError, Var, Vars};
-use crate::yaml::Mark;
+use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::plan;
+use k3sup_rs_ansible::plan::{PlannedTask, keywords};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, Text};
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_core::secret::MASK;
+use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
+use k3sup_rs_core::yaml::Mark;
 
 /// A task for one host, or those of its items that run at the same place as the same user.
 pub(super) struct Job {

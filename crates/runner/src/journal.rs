@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RunSummary;
 use super::event::{Event, EventSink};
-use crate::error::ExitCode;
+use k3sup_rs_core::error::ExitCode;
 
 /// The first line: which run this is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,9 +5,9 @@ use serde_json::Value as Json;
 use super::context::Context;
 use super::event::Status;
 use super::job::Outcome;
-use crate::playbook::Text;
-use crate::playbook::program::TaskStep;
-use crate::template::{Var, Vars};
+use k3sup_rs_ansible::playbook::Text;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Var, Vars};
 
 /// `outcome` as the task's conditions see it: they have the last word.
 pub(super) fn judge(

@@ -10,10 +10,10 @@ use serde_json::{Value as Json, json};
 use super::cluster::{AFTER_FACTS, ClusterState};
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
-use crate::cluster::layout::Role;
-use crate::node::config::schema;
-use crate::playbook::Layer;
-use crate::template::{HostVars, OtherHosts, Var, Vars};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_node::node::config::schema;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 
 /// A value that is copied when it is changed while somebody else holds it.
 #[derive(Debug, Default)]

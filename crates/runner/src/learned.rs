@@ -6,12 +6,12 @@ use serde_json::{Map, Value as Json};
 
 use super::context::Context;
 use super::host::HostRun;
-use crate::modules;
-use crate::plan::is_restricted_variable;
-use crate::playbook::Layer;
-use crate::protocol::{HostError, Observed, Read};
-use crate::remote::RemoteError;
-use crate::template::Var;
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::plan::is_restricted_variable;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_cluster::protocol::{HostError, Observed, Read};
+use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_ansible::template::Var;
 
 /// The facts that a host said of itself.
 #[derive(Debug, Default)]

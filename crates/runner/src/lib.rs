@@ -88,24 +88,25 @@ use host::HostRun;
 use kept::{Held, Kept};
 use lock::Lock;
 
-pub use address::{Place, said, said_address, said_vip};
+pub use address::Place;
+pub use k3sup_rs_distribution::settings::{said, said_address, said_vip};
 pub use context::{Connector, Options, PlayDefaults};
 pub use fleet::{Fleet, FleetHost};
 pub use inspect::inspect;
 pub use journal::{Beginning, Ending, Journal};
-pub use k3s::{Named, k3s_named, k3s_newest, k3s_supervisor, k3s_versions};
+pub use k3sup_rs_k3s::prepare::{Named, k3s_named, k3s_newest, k3s_supervisor, k3s_versions};
 pub use library::{Found, Library, Shared};
 pub use listing::{ListedPlay, ListedTask, list};
 pub use lock::VerbLock;
 pub use preflight::{Purpose, examine};
 pub use preview::{Preview, Wish, preview};
 
-use crate::cluster::layout::Role;
-use crate::cluster::safety::Rule;
-use crate::error::{ExitCode, Failure};
-use crate::playbook::program::{Program, TaskStep};
-use crate::playbook::{Inherited, Layer, Playbook, Setting};
-use crate::template::Var;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::safety::Rule;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{Inherited, Layer, Playbook, Setting};
+use k3sup_rs_ansible::template::Var;
 
 /// The Ansible whose playbooks mean the same here.
 const ANSIBLE_VERSION: &str = "2.19.0";
@@ -198,9 +199,9 @@ fn options_as_vars(options: &Options) -> BTreeMap<String, Var> {
 }
 
 /// An engine whose templates include those of `library`.
-fn engine(library: &Library) -> crate::template::Engine {
+fn engine(library: &Library) -> k3sup_rs_ansible::template::Engine {
     let templates = library.clone();
-    crate::template::Engine::with_loader(move |name| {
+    k3sup_rs_ansible::template::Engine::with_loader(move |name| {
         Ok(templates.template(name).ok().map(|found| found.file.text))
     })
 }
@@ -387,7 +388,7 @@ impl<'a> Run<'a> {
             Some((src.to_owned(), Arc::clone(&step.task.place)))
         };
         let files = |play| Program::ahead(play).tasks().filter_map(copied).collect::<Vec<_>>();
-        let names: Vec<(String, Arc<crate::playbook::Place>)> =
+        let names: Vec<(String, Arc<k3sup_rs_ansible::playbook::Place>)> =
             playbook.plays.iter().flat_map(files).collect();
         if !names.is_empty() {
             self.context.library.read_ahead(names);

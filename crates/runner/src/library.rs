@@ -8,8 +8,8 @@ use super::built_in::BUILT_IN;
 use super::local::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::texts::{home, read, shown, source_file};
-use crate::playbook::{Layer, Place, Source as _, SourceFile, layer, read_vars};
-use crate::template::is_safe_name;
+use k3sup_rs_ansible::playbook::{Layer, Place, Source as _, SourceFile, layer, read_vars};
+use k3sup_rs_ansible::template::is_safe_name;
 
 /// Playbooks and templates.
 #[derive(Clone, Debug)]
@@ -340,8 +340,8 @@ mod tests {
         for (path, _) in BUILT_IN.iter().filter(is_playbook) {
             let name = path.trim_start_matches("playbooks/");
             let found = library.playbook(name).unwrap();
-            if let Err(findings) = crate::playbook::parse(&found.file, &library) {
-                panic!("{}", crate::yaml::report(&findings));
+            if let Err(findings) = k3sup_rs_ansible::playbook::parse(&found.file, &library) {
+                panic!("{}", k3sup_rs_core::yaml::report(&findings));
             }
         }
     }

@@ -7,10 +7,10 @@ use serde::Serialize;
 use super::begin::select;
 use super::inspect::{inspect, limited, read};
 use super::{Fleet, Library, Options};
-use crate::error::Failure;
-use crate::playbook::program::Program;
-use crate::playbook::{Play, layer};
-use crate::template::{Engine, Vars};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::program::Program;
+use k3sup_rs_ansible::playbook::{Play, layer};
+use k3sup_rs_ansible::template::{Engine, Vars};
 
 /// A play as a run would take it.
 #[derive(Debug, Serialize)]

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use parking_lot::Mutex;
 
-use crate::modules::LocalFile;
+use k3sup_rs_ansible::modules::LocalFile;
 
 /// A long file, once it was hashed.
 type Hashed = Arc<Mutex<Option<LocalFile>>>;
@@ -43,7 +43,7 @@ impl LocalFiles {
         if let Some(file) = known.as_ref().filter(|file| file.size == size) {
             return Ok(LocalContent::Long(file.clone()));
         }
-        let sha256 = crate::remote::hashes().of(path).map_err(io::Error::other)?;
+        let sha256 = k3sup_rs_ssh::hashes().of(path).map_err(io::Error::other)?;
         let file =
             LocalFile { path: std::path::absolute(path)?.to_string_lossy().into(), sha256, size };
         *known = Some(file.clone());

@@ -9,9 +9,9 @@ use super::context::Context;
 use super::host::HostRun;
 use super::notes::{HOLDER_BYTES_MAX, LOCK};
 use super::operator::owner;
-use crate::cluster::layout::Role;
-use crate::error::{ExitCode, Failure};
-use crate::protocol::{Change, HostErrorKind, LockHolder, Read};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 
 /// How long a lock lasts when its holder is heard of no more, in milliseconds: longer than the
 /// longest step, which is a start that waits for a quorum.

@@ -6,11 +6,11 @@ use serde_json::Value as Json;
 use super::Run;
 use super::fleet::FleetHost;
 use super::vars::PlayVars;
-use crate::inventory::CONNECTION_VARIABLES;
-use crate::plan::keywords;
-use crate::playbook::program::TaskStep;
-use crate::playbook::{Inherited, Layer, Play};
-use crate::template::{Engine, TemplateError, Var, Vars};
+use k3sup_rs_ansible::inventory::CONNECTION_VARIABLES;
+use k3sup_rs_ansible::plan::keywords;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Inherited, Layer, Play};
+use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
 
 impl Run<'_> {
     /// The hosts at `places` are reached as `play` says from now on.

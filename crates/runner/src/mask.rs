@@ -1,7 +1,7 @@
 //! Takes secrets out of texts on their way to a person or a file, and control characters out of
 //! what hosts say. The second line of defence: the first is that secrets have a type.
 
-use crate::secret::{MASK, Secret};
+use k3sup_rs_core::secret::{MASK, Secret};
 
 /// Shorter secrets are not looked for: they would mask half of every text.
 const LENGTH_MIN: usize = 6;

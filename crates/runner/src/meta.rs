@@ -4,9 +4,9 @@ use serde_json::Value as Json;
 
 use super::Run;
 use super::play::Playing;
-use crate::error::Failure;
-use crate::playbook::Layer;
-use crate::playbook::program::{Flow, Program, TaskStep};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::playbook::program::{Flow, Program, TaskStep};
 
 impl Run<'_> {
     /// Does what `step` asks for, on the hosts whose conditions hold.
@@ -23,7 +23,7 @@ impl Run<'_> {
         let holds = |place: &usize| {
             let Some(host) = self.hosts.get(*place) else { return false };
             let vars = scope.step(host, step, &Layer::new(), Layer::new());
-            let held = crate::plan::conditions(&self.context.engine, &step.inherited.when, &vars);
+            let held = k3sup_rs_ansible::plan::conditions(&self.context.engine, &step.inherited.when, &vars);
             matches!(held, Ok(None))
         };
         let chosen: Vec<usize> = places.into_iter().filter(holds).collect();

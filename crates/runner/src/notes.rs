@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::host::HostRun;
-use crate::protocol::{LockHolder, Observed, Read};
+use k3sup_rs_cluster::protocol::{LockHolder, Observed, Read};
 
 /// Where root's lock is, under the host's root.
 pub(super) const LOCK: &str = "/run/k3sup-rs/lock";

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value as Json, json};
 
 use super::Run;
-use super::address::said_address;
+use k3sup_rs_distribution::settings::said_address;
 use super::vars::PlayVars;
-use crate::cluster::checks::{Need, Wiring};
-use crate::cluster::layout::{Distribution, Role};
-use crate::error::{ExitCode, Failure};
-use crate::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::checks::{Need, Wiring};
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
 
 /// Whether a host's firewall is opened by a run.
 pub(super) fn opens(engine: &Engine, vars: &Vars) -> bool {

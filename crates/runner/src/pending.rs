@@ -5,9 +5,9 @@ use sha2::{Digest, Sha256};
 
 use super::context::Context;
 use super::host::HostRun;
-use crate::playbook::program::Program;
-use crate::protocol::{Change, FileContent};
-use crate::remote::RemoteError;
+use k3sup_rs_ansible::playbook::program::Program;
+use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_ssh::RemoteError;
 
 fn path(host: &HostRun, name: &str) -> String {
     format!("{}/{}", host.notes.directory, file_name(host, name))

@@ -13,13 +13,14 @@ use super::judge::{judge, known};
 use super::pending;
 use super::reconnect::{Made, done_before, left_of, not_again};
 use super::wait::{node_service, pause, service_log, wait_for};
-use crate::modules::{self, Input, ModulePlan, PlanError, Until, World, in_background};
-use crate::plan::{PlannedTask, affects, conditions, is_restricted_variable};
-use crate::playbook::Text;
-use crate::playbook::program::TaskStep;
-use crate::protocol::{Change, Done, HostError, HostErrorKind};
-use crate::remote::RemoteError;
-use crate::template::Var;
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::modules::{Input, ModulePlan, PlanError, Until, World, in_background};
+use k3sup_rs_ansible::plan::{PlannedTask, affects, conditions, is_restricted_variable};
+use k3sup_rs_ansible::playbook::Text;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::{Change, Done, HostError, HostErrorKind};
+use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_ansible::template::Var;
 
 /// Most times a module may ask for more observations before it has a plan.
 const ASK_TIMES_MAX: usize = 8;
@@ -431,7 +432,7 @@ pub(super) fn outcome_of(planned: &PlannedTask, changed: bool) -> Outcome {
         ..Outcome::default()
     };
     outcome.result.insert("changed".to_owned(), changed.into());
-    let diffs: Vec<String> = plan.diffs.iter().map(crate::modules::Diff::unified).collect();
+    let diffs: Vec<String> = plan.diffs.iter().map(k3sup_rs_ansible::modules::Diff::unified).collect();
     outcome.diff = (!diffs.is_empty()).then(|| diffs.concat());
     if let Some(why) = &plan.failed {
         outcome.status = Status::Failed;

@@ -9,11 +9,11 @@ use super::Run;
 use super::event::{Event, Status, TaskResult};
 use super::pending;
 use super::vars::{PlayVars, Scope};
-use crate::error::{ExitCode, Failure};
-use crate::plan::keywords;
-use crate::playbook::program::{Flow, Program, Step};
-use crate::playbook::{Opened, Order, Play};
-use crate::template::Vars;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::plan::keywords;
+use k3sup_rs_ansible::playbook::program::{Flow, Program, Step};
+use k3sup_rs_ansible::playbook::{Opened, Order, Play};
+use k3sup_rs_ansible::template::Vars;
 
 /// How a play ended for all.
 pub(super) enum PlayEnd {

@@ -11,12 +11,13 @@ use super::address::Place;
 use super::event::{Event, EventSink};
 use super::host::HostRun;
 use super::survey::Depth;
-use crate::cluster::checks::{self, Check, Finding, Scene, Severity};
-use crate::cluster::layout::Role;
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::error::Failure;
-use crate::playbook::Playbook;
-use crate::protocol::Observed;
+use k3sup_rs_cluster::checks;
+use k3sup_rs_cluster::checks::{Check, Finding, Scene, Severity};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::protocol::Observed;
 
 /// What is looked at for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,11 +15,11 @@ use super::kept::{Held, Kept};
 use super::library::Library;
 use super::mask::Masker;
 use super::vars::{PlayVars, Scope};
-use crate::cluster::layout::Distribution;
-use crate::error::{ExitCode, Failure};
-use crate::protocol::{Facts, Observed, Read};
-use crate::secret::Secret;
-use crate::template::{Engine, Var};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::{Engine, Var};
 
 /// What to show.
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ fn masker(fleet: &Fleet, token: &Secret) -> Masker {
 
 /// A host that was never looked at, whose services `manager` runs.
 fn assumed(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
-    let address = super::address::said_address(engine, &host.name, &host.vars);
+    let address = k3sup_rs_distribution::settings::said_address(engine, &host.name, &host.vars);
     let address = Some(address).filter(|text| text.parse::<std::net::IpAddr>().is_ok());
     let facts = Facts {
         hostname: host.name.clone(),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value as Json, json};
 
 use super::Run;
-use crate::error::{ExitCode, Failure};
-use crate::playbook::{Layer, Play, Playbook, Prompt, layer};
-use crate::secret::Secret;
-use crate::template::{Var, Vars, plain_text};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::playbook::{Layer, Play, Playbook, Prompt, layer};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::{Var, Vars, plain_text};
 
 /// What Ansible makes of an answer that nobody gives and that has no default.
 const NO_ANSWER: &str = "None";

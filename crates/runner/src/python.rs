@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-use crate::modules::{Archive, PythonModule};
+use k3sup_rs_ansible::modules::{Archive, PythonModule};
 
 /// Prints where the package `ansible` is, without loading it.
 const WHERE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \

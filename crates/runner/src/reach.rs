@@ -9,19 +9,13 @@ use futures::future::BoxFuture;
 use super::context::Connector;
 use super::fleet::{Fleet, FleetHost};
 
-use crate::inventory::{
-    Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory,
-    Ssh, reached,
-};
-use crate::lab::LabHost;
-use crate::remote::config::{Me, Options, SshConfig};
-use crate::remote::hostkey::HostKeyMode;
-use crate::remote::ssh::keys::AskPassphrase;
-use crate::remote::{
-    Become, Binaries, ConnectOptions, Connection, Executor, Method, Progress, RemoteError, Session,
-    SshTarget, Target,
-};
-use crate::secret::Secret;
+use k3sup_rs_ansible::inventory::{Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory, Ssh, reached};
+use k3sup_rs_lab::LabHost;
+use k3sup_rs_ssh::config::{Me, Options, SshConfig};
+use k3sup_rs_ssh::hostkey::HostKeyMode;
+use k3sup_rs_ssh::ssh::keys::AskPassphrase;
+use k3sup_rs_ssh::{Become, Binaries, ConnectOptions, Connection, Executor, Method, Progress, RemoteError, Session, SshTarget, Target};
+use k3sup_rs_core::secret::Secret;
 
 /// Who is told how connecting goes on: the host's name and what happens.
 pub type Told = Arc<dyn Fn(&str, Progress) + Send + Sync>;
@@ -140,13 +134,13 @@ impl Reach {
         }
         if let Connection::Lab(host) = &target.connection
             && !self.start_labs
-            && !crate::lab::hosts::is_up(host)
+            && !k3sup_rs_lab::hosts::is_up(host)
         {
             let hint = format!("start it: k3sup-rs lab start {name}");
             return Err(unreachable(format!("lab host {name} is down"), Some(hint)));
         }
         let told = |progress| (self.told)(name, progress);
-        crate::remote::connect(&target, options, &told).await
+        k3sup_rs_ssh::connect(&target, options, &told).await
     }
 }
 

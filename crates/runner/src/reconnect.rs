@@ -5,10 +5,10 @@ use super::context::Context;
 use super::event::Status;
 use super::host::HostRun;
 use super::job::Outcome;
-use crate::plan::PlannedTask;
-use crate::playbook::program::TaskStep;
-use crate::protocol::{Change, Done, HostError, Observed, Read, ServiceAction};
-use crate::remote::RemoteError;
+use k3sup_rs_ansible::plan::PlannedTask;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read, ServiceAction};
+use k3sup_rs_ssh::RemoteError;
 
 /// A host whose link is cut more often is given up.
 const CUTS_MAX: u32 = 3;

@@ -3,11 +3,11 @@
 
 use super::Run;
 use super::event::Event;
-use crate::cluster::layout::Role;
-use crate::cluster::rolling;
-use crate::cluster::safety::SafetyFinding;
-use crate::cluster::view::ClusterView;
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::rolling;
+use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 impl Run<'_> {
     /// Sorts the hosts that are left of a play. Before the first wave it is also asked whether the
@@ -51,7 +51,7 @@ impl Run<'_> {
 
     /// The cluster as a server sees it that sees a leader, else as any sees it.
     pub(super) fn best_view(&self) -> Option<&ClusterView> {
-        crate::cluster::apart::best_view(
+        k3sup_rs_cluster::apart::best_view(
             self.hosts.iter().filter_map(|host| self.cluster.view(host)),
         )
     }

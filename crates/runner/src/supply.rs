@@ -12,9 +12,10 @@ use super::inspect::is_here;
 use super::job::Outcome;
 use super::local::LocalContent;
 use super::tree;
-use crate::modules::{self, Input, LocalTree, TreeFile, script_of};
-use crate::playbook::program::TaskStep;
-use crate::template::{Syntax, TemplateError, TemplateFile, Vars};
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::modules::{Input, LocalTree, TreeFile, script_of};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
 
 /// Arguments of `template` that say how the template is written.
 const SYNTAX: [&str; 9] = [

@@ -10,13 +10,14 @@ use super::job::{Desk, Job};
 use super::perform::{carry_out, foretell, plan_job};
 use super::play::Playing;
 use super::vars::{PlayVars, Scope};
-use crate::cluster::layout::Role;
-use crate::cluster::safety::SafetyFinding;
-use crate::error::Failure;
-use crate::plan::{self, Danger, keywords};
-use crate::playbook::program::{Program, TaskStep};
-use crate::playbook::{Layer, Setting};
-use crate::protocol::Change;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::plan;
+use k3sup_rs_ansible::plan::{Danger, keywords};
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{Layer, Setting};
+use k3sup_rs_cluster::protocol::Change;
 
 /// Modules that run once for all hosts, whatever the task says.
 pub(super) const FOR_ALL: [&str; 2] = ["add_host", "pause"];

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::library::Library;
-use crate::limits::YAML_BYTES_MAX;
-use crate::playbook::{Place, Source, SourceFile};
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
+use k3sup_rs_ansible::playbook::{Place, Source, SourceFile};
 
 impl Source for Library {
     fn file(&self, path: &str) -> Result<SourceFile, String> {

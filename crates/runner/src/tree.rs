@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::library::Library;
 use super::local::LocalContent;
-use crate::modules::{LocalContent as Content, LocalTree, TreeFile};
+use k3sup_rs_ansible::modules::{LocalContent as Content, LocalTree, TreeFile};
 
 /// Permission bits of the file `path`, if there is one.
 pub(super) fn mode_of(path: &Path) -> Option<u32> {

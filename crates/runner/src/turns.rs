@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use super::Run;
 use super::job::Job;
 use super::wait::pause;
-use crate::error::Failure;
-use crate::playbook::program::TaskStep;
-use crate::protocol::{Change, ServiceAction};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 
 /// How long a server that was restarted may take to be a healthy member again.
 const RECOVERY: Duration = Duration::from_secs(120);

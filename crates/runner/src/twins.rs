@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use super::Run;
 use super::host::HostRun;
 use super::inspect::is_here;
-use crate::playbook::program::TaskStep;
-use crate::protocol::Change;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::Change;
 
 /// What this machine is known by, also before it was looked at.
 static HERE: LazyLock<String> = LazyLock::new(|| {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::{Map, Value as Json, json};
 
 use super::host::HostRun;
-use crate::playbook::program::TaskStep;
-use crate::playbook::{Layer, layer};
-use crate::template::{HostVars, OtherHosts, Var, Vars};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, layer};
+use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 
 /// What all hosts of a moment share.
 pub(super) struct Scope<'a> {

@@ -6,11 +6,11 @@ use serde_json::{Map, Value as Json};
 
 use super::context::Context;
 use super::host::HostRun;
-use crate::cluster::k3s::diagnose::{diagnose, telling_lines};
-use crate::cluster::layout::{Distribution, Layout, Role};
-use crate::modules::{Until, Wait};
-use crate::protocol::{Observed, Read};
-use crate::remote::RemoteError;
+use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_ansible::modules::{Until, Wait};
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_ssh::RemoteError;
 
 /// How often a pause looks whether the run was interrupted.
 const PAUSE_LOOK: Duration = Duration::from_millis(100);

@@ -11,8 +11,8 @@ use super::RemoteError;
 use super::pipe::{Pipe, clean};
 use super::prompt::{Heard, our_line};
 use super::target::{Become, Method};
-use crate::protocol::COMMAND;
-use crate::secret::Secret;
+use k3sup_rs_cluster::protocol::COMMAND;
+use k3sup_rs_core::secret::Secret;
 
 /// How the executor is started.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ impl Way {
 
     /// For this machine: directly when the process is that user already.
     pub(super) fn here(self) -> Self {
-        let own = crate::host::user_name(rustix::process::geteuid().as_raw());
+        let own = k3sup_rs_executor::user_name(rustix::process::geteuid().as_raw());
         if self.user() == Some(&own) { Self::Direct } else { self }
     }
 

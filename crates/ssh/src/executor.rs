@@ -15,8 +15,8 @@ use tokio::sync::OnceCell;
 use super::RemoteError;
 use super::elf::{self, Needs};
 use super::packed;
-use crate::digest::Sha256;
-use crate::host::files::Hashes;
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_executor::files::Hashes;
 
 /// How far into a file its ELF header tells the machine (elf(5), `e_machine`).
 const ELF_HEADER_BYTES: usize = 20;
@@ -70,7 +70,7 @@ impl Executor {
             let small = Self::kept_at(path, packed::directory());
             // So that the hash is remembered.
             small.sha256().await.ok()?;
-            crate::protocol::is_marked(&small.load().await.ok()?.bytes).then_some(small)
+            k3sup_rs_cluster::protocol::is_marked(&small.load().await.ok()?.bytes).then_some(small)
         });
         small.await.clone().unwrap_or_else(Self::own)
     }
@@ -157,7 +157,7 @@ fn read(path: &Path, hashes: &Hashes) -> io::Result<Loaded> {
 impl Loaded {
     /// Whether it is a build of this very version.
     pub(super) fn is_this_version(&self) -> bool {
-        crate::version::of_binary(&self.bytes).as_deref() == Some(crate::version::own())
+        k3sup_rs_core::version::of_binary(&self.bytes).as_deref() == Some(k3sup_rs_core::version::own())
     }
 }
 

@@ -8,7 +8,7 @@ use super::RemoteError;
 use super::escalation::{Start, Way, explain, first_line, silent, spoken};
 use super::pipe::Pipe;
 use super::session::{FrameSession, greeting};
-use crate::host::frame;
+use k3sup_rs_executor::frame;
 
 /// How long a host may take to hash and start the executor. sudo may ask a directory server.
 const START_TIME: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! Reaching a host: connections, host keys, pushing the executor, and one channel for a whole play.
 //!
-//! Knows nothing of playbooks and plans: it carries [`crate::protocol`] frames.
+//! Knows nothing of playbooks and plans: it carries [`k3sup_rs_cluster::protocol`] frames.
 //! [`connect`] leads from a [`Target`] to a [`Session`].
 
 mod binaries;
@@ -38,8 +38,8 @@ pub use target::{
     SshTarget, Target,
 };
 
-use crate::lab::LabHost;
-use crate::protocol::{Change, Done, HostError, Observed, Read};
+use k3sup_rs_lab::LabHost;
+use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read};
 
 /// Why a host could not be reached or was lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -158,10 +158,10 @@ pub async fn connect(
 
 /// Starts a lab host if it is not up. Its keys were made by the lab itself: nothing is learned.
 async fn lab_access(host: LabHost) -> Result<SshTarget, RemoteError> {
-    let started = tokio::task::spawn_blocking(move || crate::lab::ensure(&host)).await;
+    let started = tokio::task::spawn_blocking(move || k3sup_rs_lab::ensure(&host)).await;
     let access = started
         .map_err(|error| unreachable(error.to_string()))?
-        .map_err(|error| unreachable(crate::error::chain(&error)))?;
+        .map_err(|error| unreachable(k3sup_rs_core::error::chain(&error)))?;
     let known = access.known_hosts;
     let host_keys = HostKeys {
         files: vec![known.clone()],

@@ -35,7 +35,7 @@ pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
     let mut child = Command::new(program)
         .args(arguments)
         // What it is told to work on is this machine, wherever it was started from.
-        .env_remove(crate::lab::ROOT_VARIABLE)
+        .env_remove(k3sup_rs_executor::lab::ROOT_VARIABLE)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use etcetera::BaseStrategy as _;
 
-use crate::digest::Sha256;
-use crate::host::files::{make_private_directory, replace_private};
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_executor::files::{make_private_directory, replace_private};
 
 /// How many are kept: this program's, those of other machines, and of the last versions.
 const KEPT_MAX: usize = 6;

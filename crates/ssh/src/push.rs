@@ -13,12 +13,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::shell::{Distance, Shell};
-use crate::remote::RemoteError;
-use crate::remote::binaries::Kind;
-use crate::remote::elf::Has;
-use crate::remote::escalation::{Start, Way};
-use crate::remote::executor::Executor;
-use crate::remote::pipe::gone;
+use crate::RemoteError;
+use crate::binaries::Kind;
+use crate::elf::Has;
+use crate::escalation::{Start, Way};
+use crate::executor::Executor;
+use crate::pipe::gone;
 
 /// Bytes per write: a few SSH packets.
 const CHUNK_BYTES: usize = 128 * 1024;
@@ -182,7 +182,7 @@ fn quoted(word: &str) -> String {
 pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteError> {
     let cache = home.join(".cache/k3sup-rs");
     let path = cache.join(format!("k3sup-rs-{}", beginning(executor.sha256().await?)));
-    if path.exists() || crate::host::files::make_private_directory(&cache).is_err() {
+    if path.exists() || k3sup_rs_executor::files::make_private_directory(&cache).is_err() {
         return Ok(());
     }
     // What a killed run left. A run that copies just now will push instead.

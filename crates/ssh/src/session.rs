@@ -11,12 +11,10 @@ use tokio::time::timeout;
 use super::pipe::{Pipe, gone};
 use super::upload::{self, Parts, Run, Upload};
 use super::{RemoteError, Session};
-use crate::host::frame::{self, FrameError};
-use crate::limits::{HOST_FRAME_BYTES_MAX, PACKAGES_TIMEOUT_MS, PARTS_IN_FLIGHT_MAX};
-use crate::protocol::{
-    Change, CommandSpec, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request,
-    Response,
-};
+use k3sup_rs_executor::frame;
+use k3sup_rs_executor::frame::FrameError;
+use k3sup_rs_core::limits::{HOST_FRAME_BYTES_MAX, PACKAGES_TIMEOUT_MS, PARTS_IN_FLIGHT_MAX};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response};
 
 /// What an answer may take beyond the times that its instructions name: transfer, disks.
 const ANSWER_TIME: Duration = Duration::from_secs(300);
@@ -367,7 +365,7 @@ fn change_time(change: &Change) -> Duration {
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
         Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } => SNAPSHOT_TIME,
         Change::ProbeK3sPods { targets, timeout_ms, .. } => {
-            let rounds = targets.len().div_ceil(crate::protocol::POD_PROBES_AT_ONCE);
+            let rounds = targets.len().div_ceil(k3sup_rs_cluster::protocol::POD_PROBES_AT_ONCE);
             Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
         }
         // The lists of what there is may have to be fetched between two tries.
@@ -381,7 +379,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::FileContent;
+    use k3sup_rs_cluster::protocol::FileContent;
 
     fn put(length: usize) -> Change {
         Change::PutFile {

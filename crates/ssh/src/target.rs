@@ -10,9 +10,9 @@ use super::executor::Executor;
 use super::hostkey::{HostKeyMode, HostKeys};
 use super::ssh::hops::Hops;
 use super::ssh::keys::{AskPassphrase, KeyRing};
-use crate::lab::LabHost;
-use crate::limits::CONNECT_TIMEOUT;
-use crate::secret::Secret;
+use k3sup_rs_lab::LabHost;
+use k3sup_rs_core::limits::CONNECT_TIMEOUT;
+use k3sup_rs_core::secret::Secret;
 
 /// OpenSSH's port.
 pub const SSH_PORT: u16 = 22;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use tokio::task::JoinHandle;
 
-use crate::host::files::PART_ENDING;
-use crate::limits::PART_BYTES_MAX;
-use crate::protocol::{Change, FileContent, HostError, Request};
+use k3sup_rs_executor::files::PART_ENDING;
+use k3sup_rs_core::limits::PART_BYTES_MAX;
+use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, Request};
 
 /// Changes that are sent together, or one that is sent in parts.
 pub(super) enum Run {

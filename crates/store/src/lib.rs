@@ -4,4 +4,5 @@ pub mod raft;
 pub mod rpc;
 pub mod store;
 
-use k3sup_rs_base::{cluster, digest, error, limits, pki, secret};
+use k3sup_rs_cluster as cluster;
+use k3sup_rs_core::{digest, error, limits, pki, secret};

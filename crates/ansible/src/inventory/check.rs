@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
-use crate::cluster::layout::{Distribution, Role};
-use crate::secret::Secret;
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::secret::Secret;
 use crate::template::Engine;
-use crate::yaml::{Finding, Mark, did_you_mean};
+use k3sup_rs_core::yaml::{Finding, Mark, did_you_mean};
 
 use super::connection::{Connection, IGNORED, KNOWN};
 use super::model::{Host, Inventory};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 use crate::template::{Engine, Vars};
 
 use super::names::{is_address, is_plain_word};

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 use crate::template::Var;
-use crate::yaml::{self, Finding, Mark};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::{Finding, Mark};
 
 use super::names::is_variable_name;
 

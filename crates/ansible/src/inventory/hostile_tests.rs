@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::tests::{good, refused, value};
 use super::*;
-use crate::yaml;
+use k3sup_rs_core::yaml;
 
 const HOSTILE: [&str; 10] = [
     "'; touch /tmp/pwn #",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
 
 use super::literal::{literal, words};
 

@@ -88,7 +88,7 @@ fn names_a_datastore(var: &Var) -> bool {
 mod tests {
     use super::super::tests::{good, value};
     use super::*;
-    use crate::cluster::layout::{Distribution, Role};
+    use k3sup_rs_cluster::layout::{Distribution, Role};
 
     const SAMPLE: &str = r#"k3s_cluster:
   children:

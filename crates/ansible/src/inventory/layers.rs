@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 
-use crate::cluster::layout::Role;
+use k3sup_rs_cluster::layout::Role;
 use crate::template::{Var, Vars};
-use crate::yaml::{Entry, Finding, Mark};
+use k3sup_rs_core::yaml::{Entry, Finding, Mark};
 
 use super::extra::{secret_variable, variable};
 use super::k3s_ansible;
@@ -148,7 +148,7 @@ fn is_in_plain_text(var: &Var) -> bool {
     match var {
         Var::Secret(secret) => !secret.is_empty(),
         Var::Sensitive { value: Json::Object(map), .. } => {
-            !map.contains_key(crate::yaml::VAULT_KEY)
+            !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY)
         }
         Var::Sensitive { value, .. } => !value.is_string(),
         _ => false,

@@ -1,6 +1,6 @@
 //! Values of INI inventories: Python's literals, and words as a shell would split them.
 
-use crate::yaml::{Entry, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Entry, Mark, Node, Value};
 
 /// Deepest nesting of lists and mappings.
 const DEPTH_MAX: usize = 64;

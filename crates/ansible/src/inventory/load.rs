@@ -6,10 +6,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::limits::YAML_BYTES_MAX;
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use crate::template::Outside;
-use crate::vault;
-use crate::yaml::{self, Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::vault;
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
 
 use super::extra::{self, ExtraVars};
 use super::model::Inventory;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::cluster::layout::{Distribution, Role};
-use crate::secret::Secret;
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::secret::Secret;
 use crate::template::{HostVars, Outside, Var, Vars};
-use crate::yaml::{Finding, Mark};
+use k3sup_rs_core::yaml::{Finding, Mark};
 
 use super::connection::{Become, Connection};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use regex::{Regex, RegexBuilder};
 
-use crate::yaml::did_you_mean;
+use k3sup_rs_core::yaml::did_you_mean;
 
 use super::model::Inventory;
 

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Map, Value as Json};
 
-use crate::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
 
 /// Whether the file is a program: it may be executed, and the system knows how.
 pub(super) fn is_program(path: &Path, bytes: &[u8]) -> bool {

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 
-use crate::cluster::layout::Role;
+use k3sup_rs_cluster::layout::Role;
 use crate::template::{Engine, HostVars, Var};
-use crate::yaml::Finding;
+use k3sup_rs_core::yaml::Finding;
 
 use super::check;
 use super::connection::Reader;
@@ -206,7 +206,7 @@ fn assemble(
         groups,
         host_vars,
         extra: layers.extra,
-        distribution: crate::cluster::layout::Distribution::default(),
+        distribution: k3sup_rs_cluster::layout::Distribution::default(),
         cluster_name: String::new(),
         token: None,
         file: sources.file.clone(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::template::Outside;
-use crate::yaml::{Document, Finding};
+use k3sup_rs_core::yaml::{Document, Finding};
 
 use super::extra::ExtraVars;
 

@@ -3,9 +3,10 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::cluster::layout::{Distribution, Role};
+use k3sup_rs_cluster::layout::{Distribution, Role};
 use crate::template::{Engine, Var};
-use crate::yaml::{self, report};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::report;
 
 const LAB: &str = include_str!("../../inventories/lab.yaml");
 const EXAMPLE: &str = include_str!("../../inventories/example.yaml");
@@ -346,7 +347,7 @@ s1: {hosts: {lonely: }}
          i.yml:3:57: `token` holds a secret in plain text \
          (keep it in a file of its own with mode 0600 and pass that with `-e @file`)"
     );
-    assert_eq!(inventory.token.as_ref().map(crate::secret::Secret::expose), Some("t0ken"));
+    assert_eq!(inventory.token.as_ref().map(k3sup_rs_core::secret::Secret::expose), Some("t0ken"));
     assert_eq!(inventory.host("s1").unwrap().vars.get("token"), Some(&Var::Secret("t0ken".into())));
 }
 

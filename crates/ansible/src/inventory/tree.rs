@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
+use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
 
 use super::names::{group_name_problem, host_name_problem, is_variable_name};
 use super::range::{HOSTS_MAX, expand};

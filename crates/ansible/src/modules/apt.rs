@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::package::{Asked, conclude};
 use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, path_read, plain};
-use crate::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 
 /// Fetches the lists first where the first word is `1`; else only when the work fails: a fresh host has
 /// none yet, and old ones name packages that the mirror has no more.
@@ -312,7 +312,7 @@ mod tests {
     use serde_json::{Value as Json, json};
 
     use super::super::tests::{input, plan_with};
-    use crate::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     fn command(args: Json) -> Option<String> {
         let said = "installed\tcurl\tamd64\t7.88.1-10\nconfig-files\tvim\tamd64\t9\n";

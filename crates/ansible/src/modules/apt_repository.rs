@@ -6,7 +6,7 @@ use super::args::State;
 use super::edit::{Edited, Text, file_read};
 use super::tools::run;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use crate::protocol::{Change, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, Observed, Read};
 
 /// Where apt looks for sources.
 const SOURCES: &str = "/etc/apt/sources.list";

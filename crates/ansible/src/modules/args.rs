@@ -5,8 +5,8 @@ use serde_json::{Map, Value as Json};
 
 use super::mode::Mode;
 use super::types::{Input, ModulePlan, PlanError};
-use crate::cluster::layout::K3sNode;
-use crate::protocol::{Change, PathFacts, PathKind};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
 
 /// Keys of a module that makes or edits files: its own, those of [`Attributes`], and labels.
 macro_rules! file_keys {

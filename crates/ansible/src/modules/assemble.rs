@@ -11,7 +11,7 @@ use super::types::{
     Input, LocalContent, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain,
 };
 use crate::pattern::{Flags, Pattern};
-use crate::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Observed, Read};
 
 pub(super) static ASSEMBLE: Spec = plain(
     "assemble",

@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::args::text;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Change, CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Observed, Read};
 
 /// Seconds that a look may take, in milliseconds.
 const LOOK_MS: u64 = 60_000;

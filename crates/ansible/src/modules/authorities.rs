@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::Change;
+use k3sup_rs_cluster::protocol::Change;
 
 const ARGUMENTS: &[&str] = &["path", "data_dir"];
 

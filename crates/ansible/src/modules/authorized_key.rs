@@ -8,7 +8,7 @@ use super::args::text as argument;
 use super::edit::{Edited, Text, close, lines};
 use super::paths::parent;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Change, HttpRequest, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, HttpRequest, Observed, Read};
 
 /// Kinds of keys, which tell where the options before them end (sshd(8)).
 const KINDS: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];

@@ -7,8 +7,8 @@ use super::args::{Attributes, text};
 use super::content::{self, Content, Wanted};
 use super::mode::Mode;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
-use crate::cluster::rolling::skew;
-use crate::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::rolling::skew;
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
 
 /// How long a binary may take to say its version, in milliseconds.
 const VERSION_TIMEOUT_MS: u64 = 10_000;
@@ -34,7 +34,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let kept = format!(
             "{} is {newer}, newer than this program ({}), and is kept",
             args.path,
-            crate::version::own()
+            k3sup_rs_core::version::own()
         );
         return Ok(ModulePlan { skipped: Some(kept), ..ModulePlan::default() });
     }
@@ -75,6 +75,6 @@ fn newer(world: &World, path: &str, ours: &str) -> Result<Option<String>, PlanEr
     let Some(Observed::Output(output)) = world.peek(&read) else { return Ok(None) };
     let said: Option<Json> = serde_json::from_slice(&output.stdout).ok();
     let version = said.as_ref().and_then(|said| said.get("version")).and_then(Json::as_str);
-    let version = version.filter(|version| skew::is_newer(version, crate::version::own()));
+    let version = version.filter(|version| skew::is_newer(version, k3sup_rs_core::version::own()));
     Ok(version.map(str::to_owned))
 }

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::edit::file_read;
 use super::paths::file_name;
 use super::types::{Input, LocalContent, PlanError, World, odd};
-use crate::protocol::Observed;
+use k3sup_rs_cluster::protocol::Observed;
 use crate::template::{json_text, plain_text};
 
 /// Letters of a line of base64 in a message (RFC 2045).

@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json};
 use super::args::text;
 use super::times;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Change, CommandSpec, Done, Observed, Output, Read};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Output, Read};
 use crate::template::plain_text;
 
 /// A command is killed after this many seconds when `timeout` is not given: a day.

@@ -7,8 +7,8 @@ use sha1::Digest as _;
 use super::args::Attributes;
 use super::diff::{Diff, Side};
 use super::types::{Input, LocalFile, ModulePlan, PlanError, World, odd};
-use crate::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read, SecretText};
-use crate::secret::Secret;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read, SecretText};
+use k3sup_rs_core::secret::Secret;
 
 /// Longest file that is read back for a diff, in bytes.
 const DIFF_BYTES_MAX: u64 = 128 * 1024;

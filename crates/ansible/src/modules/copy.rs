@@ -10,7 +10,7 @@ use super::mode::Mode;
 use super::paths::file_name;
 use super::tree::{self, Source, Tree};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
-use crate::protocol::{Change, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
 use crate::template::plain_text;
 
 pub(super) static COPY: Spec = plain(

@@ -7,7 +7,7 @@ use super::args::State;
 use super::edit::{Edited, Text};
 use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 
 /// What stands before a job's name, in the line above it.
 const MARK: &str = "#Ansible: ";

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use similar::TextDiff;
 
-use crate::secret::MASK;
+use k3sup_rs_core::secret::MASK;
 
 /// A file before and after.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

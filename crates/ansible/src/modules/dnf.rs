@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::package::{Asked, State, conclude};
 use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 
 /// The package manager is `dnf`, or `yum` where there is none.
 const SCRIPT: &str = r#"exec "$(command -v dnf || command -v yum || echo dnf)" "$@""#;
@@ -215,7 +215,7 @@ mod tests {
     use serde_json::{Value as Json, json};
 
     use super::super::tests::{input, plan_with};
-    use crate::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     fn commands(args: Json) -> Vec<String> {
         let said = "curl-7.76.1-26.el9.x86_64\nno package provides vim\n";

@@ -8,8 +8,8 @@ use super::args::{Attributes, State, text};
 use super::content::{self, Content, Wanted, validator};
 use super::paths::parent;
 use super::types::{Input, ModulePlan, PlanError, World, odd, path_read};
-use crate::limits::OUTPUT_BYTES_MAX;
-use crate::protocol::{Change, Observed, PathKind, Read};
+use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
+use k3sup_rs_cluster::protocol::{Change, Observed, PathKind, Read};
 
 /// Arguments of all that edit a text.
 #[derive(Deserialize)]

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use chrono::{DateTime, FixedOffset, Utc};
 use serde_json::{Map, Value as Json, json};
 
-use crate::protocol::{Facts, Machine, Nic, NicAddress};
+use k3sup_rs_cluster::protocol::{Facts, Machine, Nic, NicAddress};
 
 /// `facts` as variables. What a host says of itself is data: texts lose what is not plain, and
 /// addresses that are none are left out.
@@ -196,7 +196,7 @@ fn local(machine: &Machine) -> Map<String, Json> {
     machine.local.iter().map(|(name, text)| (word(name), value(text))).collect()
 }
 
-fn mount(mount: &crate::protocol::Mount) -> Json {
+fn mount(mount: &k3sup_rs_cluster::protocol::Mount) -> Json {
     json!({
         "mount": plain_text(&mount.path),
         "device": plain_text(&mount.device),

@@ -8,7 +8,7 @@ use super::paths::{file_name, stays_below};
 use super::types::{
     Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, path_read, plain,
 };
-use crate::protocol::{PathKind, Read};
+use k3sup_rs_cluster::protocol::{PathKind, Read};
 
 pub(super) static FETCH: Spec = plain(
     "fetch",
@@ -76,7 +76,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::tests::{file_facts, input, plan_with};
-    use crate::protocol::Observed;
+    use k3sup_rs_cluster::protocol::Observed;
 
     #[test]
     fn a_fetched_file_stays_below_dest() {

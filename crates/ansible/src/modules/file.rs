@@ -8,7 +8,7 @@ use super::diff::{Diff, Side};
 use super::paths::{file_name, parent, without_parents};
 use super::times::seconds;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
-use crate::protocol::{Change, FileContent, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read};
 
 pub(super) static FILE: Spec = plain(
     "file",

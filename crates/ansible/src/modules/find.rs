@@ -12,7 +12,7 @@ use super::stat::described;
 use super::tree::DEPTH_MAX;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::pattern::{Flags, Pattern};
-use crate::protocol::{Observed, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
 
 pub(super) static FIND: Spec = plain(
     "find",

@@ -145,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
-    use crate::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     #[test]
     fn a_port_is_opened_now_and_for_good_where_it_is_closed() {

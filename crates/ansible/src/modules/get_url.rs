@@ -8,7 +8,7 @@ use super::http::{Connection, http_date, http_keys};
 use super::paths::file_name;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
 use super::uri::say_answer;
-use crate::protocol::{Change, Done, Observed, PathKind, Read, Save};
+use k3sup_rs_cluster::protocol::{Change, Done, Observed, PathKind, Read, Save};
 
 /// How long a server may take when it is not said, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 10;

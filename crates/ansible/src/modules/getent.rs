@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::tools::{ask, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::protocol::Read;
+use k3sup_rs_cluster::protocol::Read;
 
 pub(super) static GETENT: Spec = plain(
     "getent",

@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::tools::{outputs, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::{Change, CommandSpec, Done};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done};
 
 /// Its words: repository, directory, version, the remote's name, depth, then `1` for each of: clone,
 /// update, force, submodules, bare, single branch. It prints the commit before and after.

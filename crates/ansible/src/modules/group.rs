@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::args::{State, text};
 use super::tools::{ask, run};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::protocol::Read;
+use k3sup_rs_cluster::protocol::Read;
 
 pub(super) static GROUP: Spec = plain(
     "group",

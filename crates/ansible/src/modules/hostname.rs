@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json, json};
 use super::edit::file_read;
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
-use crate::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 
 /// The name that the machine gets at its start …
 const STATIC: &str = "/etc/hostname";

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, PlanError, World};
-use crate::protocol::HttpRequest;
+use k3sup_rs_cluster::protocol::HttpRequest;
 
 /// Keys of a module that sends requests: its own, and those of [`Connection`].
 macro_rules! http_keys {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::tools::{ask, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::protocol::Read;
+use k3sup_rs_cluster::protocol::Read;
 
 /// Asks whichever package manager is there for all that it has installed.
 const PACKAGES: &str = r#"

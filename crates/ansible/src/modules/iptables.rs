@@ -294,7 +294,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
-    use crate::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     #[test]
     fn a_rule_is_added_where_it_is_missing() {

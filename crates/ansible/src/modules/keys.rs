@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::edit::file_read;
 use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use crate::protocol::{Change, CommandSpec, HttpRequest, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, HttpRequest, Observed, Read};
 
 /// Its words: `present` or `absent`, the key's number, a key server, a keyring. The key is its input.
 const APT: &str = r#"

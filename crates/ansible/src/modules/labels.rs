@@ -4,7 +4,7 @@
 use super::args::text;
 use super::tools::run;
 use super::types::{Input, ModulePlan, PlanError, Spec, World};
-use crate::protocol::Change;
+use k3sup_rs_cluster::protocol::Change;
 
 /// Arguments and options of chcon(1), in the order of a label's parts.
 const PARTS: [(&str, &str); 4] =
@@ -85,7 +85,7 @@ mod tests {
 
     use super::super::tests::{file_facts, input};
     use super::*;
-    use crate::protocol::{Facts, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Facts, Observed, Output, Read};
 
     fn planned(args: serde_json::Value) -> Vec<String> {
         let (input, mut world) = (input(args), World::default());

@@ -6,10 +6,10 @@ use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
-use crate::cluster::layout::K3sNode;
-use crate::cluster::rolling;
-use crate::cluster::view::{ClusterView, MemberView};
-use crate::protocol::{Change, Observed, Read};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::rolling;
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
+use k3sup_rs_cluster::protocol::{Change, Observed, Read};
 
 pub(super) static MEMBER: Spec = plain(
     "member",

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, nothing_to_see, plain};
-use crate::protocol::Read;
+use k3sup_rs_cluster::protocol::Read;
 
 /// `flush_handlers`, `end_play` and the like; the run carries them out.
 pub(super) static META: Spec = Spec {

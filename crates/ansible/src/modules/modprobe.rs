@@ -9,7 +9,7 @@ use super::args::text as argument;
 use super::edit::file_read;
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 
 /// Where systemd and others look for modules to load at each start (modules-load.d(5)) …
 const LOADED: &str = "/etc/modules-load.d";

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::edit::{Edited, Text, file_read};
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use crate::protocol::{Change, Observed};
+use k3sup_rs_cluster::protocol::{Change, Observed};
 
 pub(super) static MOUNT: Spec = plain(
     "mount",

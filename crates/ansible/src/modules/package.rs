@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::tools::{outputs, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
 use super::{apt, dnf};
-use crate::protocol::{Change, Done, PackageAction, Read};
+use k3sup_rs_cluster::protocol::{Change, Done, PackageAction, Read};
 
 pub(super) static PACKAGE: Spec = Spec {
     // Whatever the host's own package manager takes.

@@ -58,7 +58,7 @@ impl World {
             let own = input.environment.iter().chain(env).find(|(known, _)| known == name);
             own.map(|(_, value)| value.clone())
         };
-        Ok(crate::protocol::expand_variables(path, known))
+        Ok(k3sup_rs_cluster::protocol::expand_variables(path, known))
     }
 }
 
@@ -100,7 +100,7 @@ pub(super) fn file_name(path: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{Facts, Observed, Read, UserFacts};
+    use k3sup_rs_cluster::protocol::{Facts, Observed, Read, UserFacts};
 
     #[test]
     fn a_home_is_that_of_who_the_task_runs_as() {

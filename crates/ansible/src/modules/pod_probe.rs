@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use crate::cluster::layout::K3sNode;
-use crate::protocol::{Change, Done, Observed, PodProbe, Read};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{Change, Done, Observed, PodProbe, Read};
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 180;
 

@@ -15,7 +15,7 @@ use super::tools::{outputs, text};
 use super::types::{
     Input, ModulePlan, PlanError, PythonModule, Spec, World, nothing_to_see, path_read, plain,
 };
-use crate::protocol::{Change, CommandSpec, Done, FileContent, Output, Read};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Output, Read};
 
 /// How long a module may take, in milliseconds: a day.
 const TIMEOUT_MS: u64 = 24 * 3600 * 1000;

@@ -5,8 +5,8 @@ use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, plain};
-use crate::cluster::layout::K3sNode;
-use crate::protocol::Read;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::Read;
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 

@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::edit::file_read;
 use super::tools::{ask, run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
-use crate::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// The name that the kernel gives each boot (random(4)).
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";

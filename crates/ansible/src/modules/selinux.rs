@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::edit::{Edited, Text, close, file_read, lines};
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use crate::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// `1` while it enforces; not there where the kernel has no SELinux on.
 const ENFORCES: &str = "/sys/fs/selinux/enforce";

@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json, json};
 use super::args::text;
 use super::tools::{ask, run, text as text_of};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::protocol::{Change, Read, ServiceAction, ServiceFacts};
+use k3sup_rs_cluster::protocol::{Change, Read, ServiceAction, ServiceFacts};
 
 /// How long a start may take, in seconds, when `timeout` is not given. Joining a cluster with much
 /// data takes minutes.

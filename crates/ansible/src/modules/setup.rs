@@ -7,7 +7,7 @@ use super::facts::facts;
 use super::find::shell_pattern;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
 use crate::pattern::{Flags, Pattern};
-use crate::protocol::Read;
+use k3sup_rs_cluster::protocol::Read;
 
 const KEYS: &[&str] = &["gather_subset", "filter", "gather_timeout", "fact_path", "parallel"];
 

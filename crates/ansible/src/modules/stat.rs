@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json, json};
 use super::args::text;
 use super::edit::file_read;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Observed, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
 
 pub(super) static STAT: Spec = plain(
     "stat",

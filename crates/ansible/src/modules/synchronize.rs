@@ -11,7 +11,7 @@ use super::types::{
     Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain,
 };
 use crate::pattern::{Flags, Pattern};
-use crate::protocol::PathKind;
+use k3sup_rs_cluster::protocol::PathKind;
 
 pub(super) static SYNCHRONIZE: Spec = plain(
     "synchronize",
@@ -193,7 +193,7 @@ mod tests {
 
     use super::super::tests::{file_facts, input, plan_with};
     use super::*;
-    use crate::protocol::{Observed, PathFacts, Read};
+    use k3sup_rs_cluster::protocol::{Observed, PathFacts, Read};
 
     #[test]
     fn a_listing_of_the_host_stays_below_dest() {

@@ -7,7 +7,7 @@ use super::args::{State, text};
 use super::edit::{Edited, Text, file_read, observe as observe_file};
 use super::tools::{run, text as plain_text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// The file that is read at each start when no other is named.
 const FILE: &str = "/etc/sysctl.conf";

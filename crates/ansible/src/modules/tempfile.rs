@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::tools::{outputs, run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::Done;
+use k3sup_rs_cluster::protocol::Done;
 
 pub(super) static TEMPFILE: Spec = Spec {
     conclude,

@@ -1,11 +1,8 @@
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::cluster::view::{ClusterView, MemberView};
-use crate::protocol::{
-    Change, FileContent, Observed, PackageAction, PackageFacts, PathFacts, PathKind, Read,
-    ServiceAction, ServiceFacts,
-};
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts};
 
 pub(super) fn input(args: Json) -> Input {
     let Json::Object(args) = args else { panic!("arguments are a mapping") };
@@ -276,7 +273,7 @@ fn families_of_systems_have_ansibles_names() {
         ("nixos", "", "nixos"),
     ] {
         let (os_id, os_like) = (id.to_owned(), like.to_owned());
-        let facts = facts(&crate::protocol::Facts { os_id, os_like, ..Default::default() });
+        let facts = facts(&k3sup_rs_cluster::protocol::Facts { os_id, os_like, ..Default::default() });
         assert_eq!(facts["ansible_os_family"], expected, "{id}");
     }
 }
@@ -285,7 +282,7 @@ fn families_of_systems_have_ansibles_names() {
 fn selinux_is_told_as_ansible_tells_it() {
     let of = |selinux: &str| {
         let selinux = selinux.to_owned();
-        facts(&crate::protocol::Facts { selinux, ..Default::default() })["ansible_selinux"].clone()
+        facts(&k3sup_rs_cluster::protocol::Facts { selinux, ..Default::default() })["ansible_selinux"].clone()
     };
     assert_eq!(of(""), json!({ "status": "disabled" }));
     assert_eq!(of("enforcing"), json!({ "status": "enabled", "mode": "enforcing" }));
@@ -293,7 +290,7 @@ fn selinux_is_told_as_ansible_tells_it() {
 
 #[test]
 fn hostile_facts_lose_what_is_not_plain() {
-    let facts = facts(&crate::protocol::Facts {
+    let facts = facts(&k3sup_rs_cluster::protocol::Facts {
         hostname: "a\x1b[31m;rm -rf {{ x }}".into(),
         addresses: vec!["10.0.0.1".into(), "$(reboot)".into(), "fe80::1".into()],
         default_address: Some("; ls".into()),
@@ -306,7 +303,7 @@ fn hostile_facts_lose_what_is_not_plain() {
 
 #[test]
 fn a_token_is_given_to_k3s_only_when_the_cluster_has_another() {
-    use crate::cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 
     let with = |value: &str, role: Role| {
         let node = Layout::new(Distribution::K3s, role, None).k3s_node(role, "s1");

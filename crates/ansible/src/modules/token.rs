@@ -5,11 +5,11 @@ use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::cluster::k3s::token::{check_new, short_hash};
-use crate::cluster::layout::K3sNode;
-use crate::pki::Token;
-use crate::protocol::{Change, Observed, Read, SecretText};
-use crate::secret::Secret;
+use k3sup_rs_cluster::k3s::token::{check_new, short_hash};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_cluster::protocol::{Change, Observed, Read, SecretText};
+use k3sup_rs_core::secret::Secret;
 
 pub(super) static TOKEN: Spec =
     plain("token", &["value", "data_dir", "supervisor"], &["value"], observe, plan);

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, PlanError, World};
-use crate::protocol::{Change, CommandSpec, Done, Output, Read};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Output, Read};
 
 /// How long a question may take, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::args::Attributes;
 use super::mode::Mode;
 use super::types::{Input, LocalContent, LocalTree, ModulePlan, PlanError, World, odd};
-use crate::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read};
 
 /// Deepest directory that is looked at.
 pub(super) const DEPTH_MAX: u32 = 64;

@@ -12,7 +12,7 @@ use super::diff::Diff;
 pub use super::until::{Until, Wait};
 pub use super::world::World;
 pub(super) use super::world::{odd, path_read};
-use crate::protocol::{Change, Done, Read};
+use k3sup_rs_cluster::protocol::{Change, Done, Read};
 use crate::template::Trust;
 
 /// One module: an entry of the table.

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::Change;
+use k3sup_rs_cluster::protocol::Change;
 
 /// Runs ufw with its words, and says whether its state or its rules are others then.
 const SCRIPT: &str = r#"
@@ -179,7 +179,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
-    use crate::protocol::Change;
+    use k3sup_rs_cluster::protocol::Change;
 
     #[test]
     fn a_rule_is_said_in_ufws_own_words() {

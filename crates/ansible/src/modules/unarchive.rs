@@ -7,7 +7,7 @@ use super::args::{Attributes, file_keys};
 use super::paths::file_name;
 use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::{Change, CommandSpec, Done, FileContent, HttpRequest, Save};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HttpRequest, Save};
 
 /// Takes an archive out unless all of it is there already. Its words: the archive, the directory, `1` to
 /// remove the archive in the end, what `tar --diff` must say for a difference and what only if the user

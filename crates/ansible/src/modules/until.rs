@@ -3,9 +3,9 @@
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
-use crate::cluster::rolling;
+use k3sup_rs_cluster::rolling;
 use crate::pattern::{Flags, Pattern};
-use crate::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// Something to wait for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

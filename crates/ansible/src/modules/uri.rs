@@ -9,7 +9,7 @@ use super::body::{Body, Format, body};
 use super::edit::file_read;
 use super::http::{Connection, http_date, http_keys};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
-use crate::protocol::{Change, Done, HttpAnswer, Observed, PathKind, Read, Save};
+use k3sup_rs_cluster::protocol::{Change, Done, HttpAnswer, Observed, PathKind, Read, Save};
 
 /// How long a server may take when it is not said, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 30;

@@ -9,7 +9,7 @@ use super::args::{State, text as argument};
 use super::edit::file_read;
 use super::tools::{outputs, run, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::protocol::{Change, CommandSpec, Done, Observed, Read, UserFacts};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Read, UserFacts};
 
 /// Runs a program that asks another one for passphrases.
 const ASKED: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec "$@""#;
@@ -411,7 +411,7 @@ mod tests {
 
     use super::super::tests::{input, plan_with};
     use super::*;
-    use crate::protocol::Output;
+    use k3sup_rs_cluster::protocol::Output;
 
     fn ada() -> UserFacts {
         UserFacts {

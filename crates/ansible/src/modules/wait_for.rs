@@ -9,7 +9,7 @@ use super::types::{
     Input, ModulePlan, PlanError, Spec, Until, Wait, World, nothing_to_see, path_read, plain,
 };
 use crate::pattern::{Flags, Pattern};
-use crate::protocol::Read;
+use k3sup_rs_cluster::protocol::Read;
 
 /// How long one attempt to connect may take when it is not said, in seconds.
 const CONNECT_SECONDS: u64 = 5;

@@ -3,9 +3,7 @@
 use std::collections::HashMap;
 
 use super::types::PlanError;
-use crate::protocol::{
-    Facts, HostError, Observed, Output, PackageFacts, PathFacts, Read, ServiceFacts, UserFacts,
-};
+use k3sup_rs_cluster::protocol::{Facts, HostError, Observed, Output, PackageFacts, PathFacts, Read, ServiceFacts, UserFacts};
 
 /// What is known of a host: answers to reads.
 #[derive(Clone, Debug, Default)]

@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::args::{State, file_keys};
 use super::edit::{Edited, Text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use crate::protocol::Change;
+use k3sup_rs_cluster::protocol::Change;
 
 /// What a repository's section may say (yum.conf(5)), in the order that Ansible writes it in.
 const KEYS: &[&str] = &[

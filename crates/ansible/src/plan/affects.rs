@@ -1,6 +1,6 @@
 //! Which observations a change makes stale.
 
-use crate::protocol::{Change, Read};
+use k3sup_rs_cluster::protocol::{Change, Read};
 
 /// Whether the answer to `read` may be another after `change`. Errs on the side of yes.
 pub fn affects(change: &Change, read: &Read) -> bool {

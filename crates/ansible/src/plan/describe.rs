@@ -1,6 +1,6 @@
 //! A change in words, without secrets.
 
-use crate::protocol::{Change, FileContent, PackageAction};
+use k3sup_rs_cluster::protocol::{Change, FileContent, PackageAction};
 
 /// What `change` does, in words that fit behind "would".
 pub fn describe(change: &Change) -> String {

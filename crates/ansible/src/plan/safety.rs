@@ -3,10 +3,10 @@
 //! The answer is inherently racy: a server may fail a moment later. It is asked again before each
 //! step, with a fresh view.
 
-use crate::cluster::quorum::quorum;
-use crate::cluster::safety::{Rule, SafetyFinding, may_stop, node_of};
-use crate::cluster::view::ClusterView;
-use crate::protocol::{Change, ServiceAction};
+use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_cluster::safety::{Rule, SafetyFinding, may_stop, node_of};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 
 /// What a change means for the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

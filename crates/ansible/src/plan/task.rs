@@ -8,7 +8,7 @@ use super::keywords;
 use super::restricted::check_untrusted_name;
 use crate::modules::{Diff, Input, ModulePlan, Spec, Wait};
 use crate::playbook::{Task, Text};
-use crate::protocol::Change;
+use k3sup_rs_cluster::protocol::Change;
 use crate::template::{
     Engine, ErrorKind, Evaluated, TemplateError, Trust, Vars, plain_text, unsafe_content,
 };

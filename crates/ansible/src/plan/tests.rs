@@ -1,7 +1,7 @@
 use super::*;
-use crate::cluster::view::{ClusterView, MemberView};
-use crate::protocol::{Change, FileContent, Read, SecretText, ServiceAction};
-use crate::secret::Secret;
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Read, SecretText, ServiceAction};
+use k3sup_rs_core::secret::Secret;
 
 fn put(path: &str) -> Change {
     Change::PutFile {

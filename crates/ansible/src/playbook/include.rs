@@ -14,7 +14,7 @@ use super::task::Reader;
 use super::types::{Block, From, Item, Later, Opened, Task};
 use super::uses;
 use super::value::has_template;
-use crate::yaml::{Entry, Mark, Node, Value, report};
+use k3sup_rs_core::yaml::{Entry, Mark, Node, Value, report};
 
 /// How deep files may import each other.
 const DEPTH_MAX: usize = 16;
@@ -69,7 +69,7 @@ impl Reader<'_> {
 
     /// The tasks of `file`, which is named from here.
     pub(super) fn items_of(&mut self, file: &SourceFile) -> Vec<Item> {
-        let (document, findings) = crate::yaml::parse_partial(&file.name, &file.text);
+        let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
         self.notes.findings.extend(findings);
         let Some(document) = document else { return Vec::new() };
         let here = Place {

@@ -11,7 +11,7 @@ use super::source::{Source, SourceFile};
 use super::task::Reader;
 use super::types::{Play, Playbook};
 use super::value::has_template;
-use crate::yaml::{Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value};
 
 /// How deep playbooks may import each other.
 const IMPORT_DEPTH_MAX: usize = 16;
@@ -36,7 +36,7 @@ struct Book<'a> {
 
 impl Book<'_> {
     fn plays(&mut self, file: &SourceFile) -> Vec<Play> {
-        let (document, findings) = crate::yaml::parse_partial(&file.name, &file.text);
+        let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
         self.findings.extend(findings);
         let Some(document) = document else { return Vec::new() };
         let root = document.root();

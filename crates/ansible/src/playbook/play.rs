@@ -10,7 +10,7 @@ use super::program::Program;
 use super::task::Reader;
 use super::types::{Order, Play, Prompt, Setting, Text, WaveSize};
 use super::value::{Notes, has_template};
-use crate::yaml::{Entry, Node, Value};
+use k3sup_rs_core::yaml::{Entry, Node, Value};
 
 /// Keywords that a play does not share with blocks and tasks.
 const NOT_OF_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];
@@ -93,7 +93,7 @@ fn check_notifications(notes: &mut Notes, play: &Play) {
         };
         for name in task.notify.iter().flat_map(|name| handlers.names_in(name)).filter(missing) {
             let finding = task.mark.finding(format!("no handler of the play is called `{name}`"));
-            notes.add(match crate::yaml::did_you_mean(name, names()) {
+            notes.add(match k3sup_rs_core::yaml::did_you_mean(name, names()) {
                 Some(near) => finding.hint(format!("did you mean `{near}`?")),
                 None => finding,
             });

@@ -11,7 +11,7 @@ use super::role_files::layer;
 use super::task::Reader;
 use super::types::{Block, Item, Task};
 use super::value::{has_template, is_name};
-use crate::yaml::{Entry, Mark, Node};
+use k3sup_rs_core::yaml::{Entry, Mark, Node};
 
 /// Which role, and which of its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use super::place::{Layer, directory, join};
 use super::source::SourceFile;
 use super::task::Reader;
 use crate::template::Var;
-use crate::yaml::{Mark, Node};
+use k3sup_rs_core::yaml::{Mark, Node};
 
 /// Endings of files of a role, in the order in which they are looked for.
 const ENDINGS: [&str; 4] = ["", ".yml", ".yaml", ".json"];
@@ -92,9 +92,9 @@ impl Reader<'_> {
         let mut meta = Meta::default();
         let place = join(path, "meta");
         if let Some(file) = self.role_file(&place, "main") {
-            let (document, findings) = crate::yaml::parse_partial(&file.name, &file.text);
+            let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
             self.notes.findings.extend(findings);
-            let root = document.as_ref().map(crate::yaml::Document::root);
+            let root = document.as_ref().map(k3sup_rs_core::yaml::Document::root);
             let get = |key: &str| root.and_then(|root| root.get(key));
             if let Some(needs) = get("dependencies").and_then(Node::as_seq) {
                 meta.needs = needs.to_vec();
@@ -103,7 +103,7 @@ impl Reader<'_> {
             meta.specs = get("argument_specs").cloned();
         }
         if let Some(file) = self.role_file(&place, "argument_specs") {
-            let (document, findings) = crate::yaml::parse_partial(&file.name, &file.text);
+            let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
             self.notes.findings.extend(findings);
             let document = document.as_ref();
             meta.specs = document.and_then(|it| it.root().get("argument_specs")).cloned();
@@ -113,9 +113,9 @@ impl Reader<'_> {
 }
 
 /// The variables that a file sets.
-pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<crate::yaml::Finding>> {
+pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<k3sup_rs_core::yaml::Finding>> {
     // As in Ansible, the last value of a key counts: people cannot mend the roles of others.
-    let (document, mut findings) = crate::yaml::parse_partial(&file.name, &file.text);
+    let (document, mut findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
     findings.retain(|finding| !finding.message.starts_with("duplicate key"));
     let document = document.filter(|_| findings.is_empty()).ok_or(findings)?;
     match document.root().to_json() {

@@ -11,7 +11,7 @@ use super::source::Source;
 use super::types::{Block, From, Item, Setting, Task};
 use super::uses::{ModuleDefaults, Use};
 use super::value::{Notes, has_template};
-use crate::yaml::{Entry, Node};
+use k3sup_rs_core::yaml::{Entry, Node};
 
 /// Tries after the first when `until` is given and `retries` is not: Ansible's default.
 const RETRIES_DEFAULT: u32 = 3;

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::program::{Caught, Flow, Program, Step, TaskStep};
 use super::*;
-use crate::yaml::report;
+use k3sup_rs_core::yaml::report;
 
 struct Files(BTreeMap<&'static str, &'static str>);
 

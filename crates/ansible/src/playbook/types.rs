@@ -8,7 +8,7 @@ use super::inherited::Inherited;
 use super::place::{Place, Role};
 use super::uses::ModuleDefaults;
 use crate::modules::Spec;
-use crate::yaml::{Mark, Node};
+use k3sup_rs_core::yaml::{Mark, Node};
 
 /// Seconds between tries: Ansible's default.
 const DELAY_SECONDS_DEFAULT: u32 = 5;
@@ -126,7 +126,7 @@ pub enum Order {
     /// Any.
     Shuffle,
     /// For servers that are stopped one after another: decided anew before each wave from how the
-    /// cluster is then; see [`crate::cluster::rolling::order`].
+    /// cluster is then; see [`k3sup_rs_cluster::rolling::order`].
     Rolling,
 }
 

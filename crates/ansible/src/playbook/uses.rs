@@ -8,7 +8,7 @@ use super::types::{Loop, Task};
 use super::value::{Notes, has_template, is_name};
 use super::words;
 use crate::modules::{self, Spec};
-use crate::yaml::{Entry, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Entry, Mark, Node, Value};
 
 /// Modules whose line is a command.
 const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];
@@ -79,7 +79,7 @@ impl Reader<'_> {
             Ok(_) => Some(modules::foreign(name)),
             Err(why) => {
                 let finding = used.mark.finding(format!("unknown module `{name}`"));
-                let near = crate::yaml::did_you_mean(name, modules::names());
+                let near = k3sup_rs_core::yaml::did_you_mean(name, modules::names());
                 self.notes.add(match near {
                     Some(near) => finding.hint(format!("did you mean `{near}`?")),
                     None => finding.hint(why),
@@ -101,7 +101,7 @@ impl Reader<'_> {
             return None;
         }
         let known = modules::names().chain(keys::TASK.iter().chain(keys::INHERITED).copied());
-        let near = crate::yaml::did_you_mean(&entry.key, known.collect::<Vec<_>>());
+        let near = k3sup_rs_core::yaml::did_you_mean(&entry.key, known.collect::<Vec<_>>());
         let Err(why) = self.source.module(&entry.key, &self.place) else {
             return Some(use_of(entry));
         };

@@ -4,7 +4,7 @@ use serde_json::{Map, Value as Json};
 
 use super::types::{Setting, Text};
 use crate::template::{Engine, TemplateError};
-use crate::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
+use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
 
 /// Findings so far; a reader notes one and goes on with a harmless value, so that a person sees
 /// all of them at once.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value as Json, json};
 
 use super::*;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// A machine with one file, one variable and one plugin; `open` is its vault's word.
 #[derive(Debug)]
@@ -67,8 +67,8 @@ fn vars() -> Vars {
         "dict": {"z": 1, "a": {"b": 2}},
         "users": [{"name": "ann", "id": 2, "keys": ["k1", "k2"]}, {"name": "bob", "id": 1}],
         "version": "v1.28.3+k3s1",
-        "sealed": {crate::yaml::VAULT_KEY: "sealed"},
-        "plain": {crate::yaml::UNSAFE_KEY: "{{ port }}"},
+        "sealed": {k3sup_rs_core::yaml::VAULT_KEY: "sealed"},
+        "plain": {k3sup_rs_core::yaml::UNSAFE_KEY: "{{ port }}"},
     });
     let Json::Object(values) = values else { return Vars::new() };
     let layer: BTreeMap<String, Var> =
@@ -150,7 +150,7 @@ fn tags_of_yaml_count_where_the_value_is_used() {
     assert_eq!((sealed.value, sealed.secret), (json!("x open 80"), true));
     let plain = engine.evaluate(&json!("{{ plain }}"), &vars()).unwrap();
     assert_eq!((plain.value, plain.secret), (json!("{{ port }}"), false));
-    let other = json!({"a": {crate::yaml::VAULT_KEY: "other"}});
+    let other = json!({"a": {k3sup_rs_core::yaml::VAULT_KEY: "other"}});
     assert!(engine.evaluate(&other, &vars()).unwrap_err().message.contains("wrong password"));
 }
 

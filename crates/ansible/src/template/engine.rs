@@ -23,7 +23,7 @@ use super::scope::{Run, Scope};
 use super::spelling::respelled;
 use super::trust::Trust;
 use super::vars::Vars;
-use crate::yaml::{UNSAFE_KEY, VAULT_KEY};
+use k3sup_rs_core::yaml::{UNSAFE_KEY, VAULT_KEY};
 
 /// Most instructions that one rendering of one text may take.
 const FUEL: u64 = 1_000_000;

@@ -173,7 +173,7 @@ impl Scope {
         self.run.mark_secret();
         let opened = match self.vars.outside() {
             Some(outside) => outside.open_vault(encrypted),
-            None => Err(crate::vault::VaultError::NoPassword.to_string()),
+            None => Err(k3sup_rs_core::vault::VaultError::NoPassword.to_string()),
         };
         let failed =
             |why| TemplateError::new(ErrorKind::Other, format!("an encrypted value: {why}"));
@@ -244,7 +244,7 @@ impl Scope {
 
     /// The mapping `name`, which cannot be rendered as a whole because of `error`.
     fn in_parts(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
-        let map = json.as_object().filter(|map| !map.contains_key(crate::yaml::VAULT_KEY))?.clone();
+        let map = json.as_object().filter(|map| !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY))?.clone();
         let (env, vars, run) =
             (Arc::clone(&self.env), self.vars.clone(), Arc::downgrade(&self.run));
         Some(Value::from_object(Parts {

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// Variables of every kind that a person and a host may give.
 fn vars() -> Vars {

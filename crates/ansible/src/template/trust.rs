@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json};
 
 use super::engine::is_template;
-use crate::yaml::UNSAFE_KEY;
+use k3sup_rs_core::yaml::UNSAFE_KEY;
 
 /// Whether a value may be evaluated as code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use super::engine::is_template;
 use super::outside::Outside;
 use super::trust::Trust;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// A variable.
 #[derive(Clone, PartialEq)]
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Var {
         match self {
             Self::Template(value) => f.debug_tuple("Template").field(value).finish(),
             Self::Plain(value) => f.debug_tuple("Plain").field(value).finish(),
-            Self::Secret(_) | Self::Sensitive { .. } => f.write_str(crate::secret::MASK),
+            Self::Secret(_) | Self::Sensitive { .. } => f.write_str(k3sup_rs_core::secret::MASK),
             Self::Unknown => f.write_str("Unknown"),
         }
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::cluster::apart::are_apart;
-use crate::cluster::quorum::quorum;
-use crate::cluster::safety::{Rule, SafetyFinding, node_of};
-use crate::cluster::view::{ClusterView, Datastore, DiskView};
+use crate::apart::are_apart;
+use k3sup_rs_core::quorum::quorum;
+use crate::safety::{Rule, SafetyFinding, node_of};
+use crate::view::{ClusterView, Datastore, DiskView};
 
 /// Decides what each member of the store must do. `servers` are all of them in the inventory, in its order;
 /// `trust_absent` says that a person vouches for the unreachable ones having no data.
@@ -185,7 +185,7 @@ fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<Saf
 
 /// The view of a server whose leader has a quorum, else any.
 fn best_view(servers: &[Observation]) -> Option<&ClusterView> {
-    crate::cluster::apart::best_view(servers.iter().filter_map(|server| server.view.as_ref()))
+    crate::apart::best_view(servers.iter().filter_map(|server| server.view.as_ref()))
 }
 
 fn action(server: &Observation, view: Option<&ClusterView>) -> Action {

@@ -3,7 +3,7 @@
 
 use super::decide::{data, dqlite, left_out, names, one_ca};
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::cluster::safety::{Rule, SafetyFinding};
+use crate::safety::{Rule, SafetyFinding};
 
 /// Decides what each server must do when all of them use one external datastore.
 ///
@@ -64,7 +64,7 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::{ClusterView, Datastore, DiskView};
+    use crate::view::{ClusterView, Datastore, DiskView};
 
     fn server(name: &str, ready: Option<bool>) -> Observation {
         let view = ready.map(|ready| ClusterView { ready, ..ClusterView::default() });

@@ -3,7 +3,7 @@
 
 use super::decide::{decide_members, left_out, names};
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::cluster::safety::{Rule, SafetyFinding};
+use crate::safety::{Rule, SafetyFinding};
 
 /// Decides what each server must do. `servers` are all servers of the inventory, in its order;
 /// `trust_absent` says that a person vouches for the unreachable ones having no data.
@@ -69,7 +69,7 @@ fn too_early(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFind
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::ClusterView;
+    use crate::view::ClusterView;
 
     fn server(name: &str, storeless: bool) -> Observation {
         Observation { name: name.to_owned(), reachable: true, storeless, ..Observation::default() }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{Action, Observation, Step};
-use crate::cluster::quorum::quorum;
-use crate::cluster::safety::node_of;
-use crate::cluster::view::{ClusterView, DiskView, MemberView};
+use k3sup_rs_core::quorum::quorum;
+use crate::safety::node_of;
+use crate::view::{ClusterView, DiskView, MemberView};
 
 /// One server.
 #[derive(Clone, Debug, Default)]

@@ -3,8 +3,8 @@
 use super::finding::{Check, Finding};
 use super::limits::{CA_DAYS, LEAF_DAYS};
 use super::scene::{HostSeen, Scene};
-use crate::cluster::layout::Distribution;
-use crate::cluster::view::CertificateView;
+use crate::layout::Distribution;
+use crate::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
 
@@ -85,8 +85,9 @@ fn renew_ca(scene: &Scene) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity::{self, Bad, Good, Warning};
-    use crate::cluster::view::ClusterView;
+    use crate::checks::Severity;
+    use crate::checks::Severity::{Bad, Good, Warning};
+    use crate::view::ClusterView;
 
     const NOW: u64 = 1_800_000_000;
 

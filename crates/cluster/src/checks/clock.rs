@@ -39,8 +39,9 @@ fn judge(off_ms: i64, error_ms: u64) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity::{self, Bad, Good, Warning};
-    use crate::cluster::checks::scene::{ClockSeen, HostSeen};
+    use crate::checks::Severity;
+    use crate::checks::Severity::{Bad, Good, Warning};
+    use crate::checks::scene::{ClockSeen, HostSeen};
 
     fn severities(ahead_ms: &[i64], error_ms: u64) -> Vec<Severity> {
         let host = |(number, ahead_ms): (usize, &i64)| HostSeen {

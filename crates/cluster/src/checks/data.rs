@@ -2,8 +2,8 @@
 
 use super::finding::{Check, Finding};
 use super::scene::{HostSeen, Scene};
-use crate::cluster::safety::{Rule, SafetyFinding};
-use crate::cluster::view::{Datastore, DiskView};
+use crate::safety::{Rule, SafetyFinding};
+use crate::view::{Datastore, DiskView};
 
 /// All of it.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
@@ -80,9 +80,9 @@ fn safety(said: &SafetyFinding) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity;
-    use crate::cluster::layout::Role;
-    use crate::error::ExitCode;
+    use crate::checks::Severity;
+    use crate::layout::Role;
+    use k3sup_rs_core::error::ExitCode;
 
     fn server(name: &str, disk: Option<DiskView>) -> HostSeen {
         HostSeen { name: name.to_owned(), role: Some(Role::Server), disk, ..HostSeen::default() }

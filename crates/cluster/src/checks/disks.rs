@@ -101,9 +101,9 @@ fn speed_of(host: &HostSeen, speed: &Result<DiskSpeed, String>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity;
-    use crate::cluster::checks::limits::MIB;
-    use crate::cluster::layout::Role;
+    use crate::checks::Severity;
+    use crate::checks::limits::MIB;
+    use crate::layout::Role;
     use crate::protocol::Facts;
 
     const GIB: u64 = 1024 * MIB;

@@ -2,7 +2,7 @@
 
 use serde::{Serialize, Serializer};
 
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 macro_rules! checks {
     ($($name:ident $word:literal $why:literal;)*) => {

@@ -62,7 +62,7 @@ fn shared(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity;
+    use crate::checks::Severity;
     use crate::protocol::Facts;
 
     fn host(name: &str, hostname: &str, machine_id: &str, address: &str) -> HostSeen {

@@ -10,7 +10,7 @@ use super::scene::{HostSeen, Scene};
 use super::store::best_view;
 use super::symptoms::{SLOWING, Symptoms};
 use super::text::{ms, time};
-use crate::cluster::quorum::quorum;
+use k3sup_rs_core::quorum::quorum;
 
 /// The log of a living member is as fast as its own counters say.
 pub(super) fn disks(scene: &Scene) -> Vec<Finding> {
@@ -128,9 +128,9 @@ fn logs(scene: &Scene) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::counters::parse;
-    use crate::cluster::layout::Role;
-    use crate::cluster::view::{ClusterView, MemberView};
+    use crate::checks::counters::parse;
+    use crate::layout::Role;
+    use crate::view::{ClusterView, MemberView};
 
     const NOW: u64 = 1_800_000_000;
 

@@ -26,7 +26,7 @@ pub(super) const AGENT_MEMORY_BYTES: u64 = 460 * MIB;
 pub(super) const MEMORY_LEFT_BYTES: u64 = 100 * MIB;
 
 /// A server whose store may grow to its quota should have this left, in bytes (etcd's default quota).
-pub(super) const STORE_ROOM_BYTES: u64 = crate::limits::QUOTA_BYTES_DEFAULT;
+pub(super) const STORE_ROOM_BYTES: u64 = k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 
 /// A disk with less than this share left is filling up, in percent (the kubelet's default threshold).
 pub(super) const DISK_LEFT_PERCENT: u64 = 10;

@@ -7,8 +7,8 @@ use super::limits::{
 };
 use super::scene::{HostSeen, Scene};
 use super::text::size;
-use crate::cluster::layout::{Distribution, Role};
-use crate::cluster::rolling::skew::Version;
+use crate::layout::{Distribution, Role};
+use crate::rolling::skew::Version;
 use crate::protocol::Facts;
 
 /// Machines that binaries are made for.
@@ -163,9 +163,9 @@ fn ports(host: &HostSeen) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity;
-    use crate::cluster::checks::limits::MIB;
-    use crate::cluster::checks::scene::PortSeen;
+    use crate::checks::Severity;
+    use crate::checks::limits::MIB;
+    use crate::checks::scene::PortSeen;
     use crate::protocol::{Cgroups, Vitals};
 
     fn host() -> HostSeen {

@@ -6,8 +6,8 @@ use super::finding::{Check, Finding};
 use super::limits::RTT_WARNED_US;
 use super::scene::{HostSeen, ProbeSeen};
 use super::text::ms;
-use crate::cluster::layout::{Distribution, Role};
-use crate::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
+use crate::layout::{Distribution, Role};
+use k3sup_rs_core::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
 use crate::protocol::Reached;
 
 /// A port that others must reach.

@@ -3,9 +3,9 @@
 use super::finding::{Check, Finding};
 use super::scene::{HostSeen, Scene};
 use super::symptoms::{STOPPING, Symptoms, because};
-use crate::cluster::k3s::diagnose::diagnose;
-use crate::cluster::k3s::log::failure_message;
-use crate::cluster::layout::{Distribution, Role};
+use crate::k3s::diagnose::diagnose;
+use crate::k3s::log::failure_message;
+use crate::layout::{Distribution, Role};
 
 /// One finding for each host that can be reached and shall have a node.
 pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
@@ -78,8 +78,8 @@ pub(super) fn look_and_mend(scene: &Scene, host: &HostSeen) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::Severity;
-    use crate::cluster::view::ClusterView;
+    use crate::checks::Severity;
+    use crate::view::ClusterView;
     use crate::protocol::ServiceFacts;
 
     fn host() -> HostSeen {

@@ -1,12 +1,12 @@
 //! What was seen: the input of all checks. Plain values; what was not measured is `None` or empty.
 
 use super::counters::Counters;
-use crate::cluster::k3s::log::is_store_full;
-use crate::cluster::layout::{Distribution, Role};
-use crate::cluster::rolling::skew::Version;
-use crate::cluster::safety::SafetyFinding;
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::cluster::view::{CertificateView, ClusterView, DiskView};
+use crate::k3s::log::is_store_full;
+use crate::layout::{Distribution, Role};
+use crate::rolling::skew::Version;
+use crate::safety::SafetyFinding;
+use crate::snapshots::SnapshotStanding;
+use crate::view::{CertificateView, ClusterView, DiskView};
 use crate::protocol::{DiskSpeed, Facts, Reached, ServiceFacts, Vitals};
 
 /// All that was seen.

@@ -4,7 +4,7 @@ use super::finding::{Check, Finding};
 use super::scene::Scene;
 use super::store::best_view;
 use super::text::time;
-use crate::cluster::snapshots::SnapshotStanding;
+use crate::snapshots::SnapshotStanding;
 
 /// Judges the built-in servers by their own reports, and K3s servers by what was found on them.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
@@ -42,9 +42,9 @@ fn judge(scene: &Scene, standing: &SnapshotStanding) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::checks::{HostSeen, Severity};
-    use crate::cluster::layout::Role;
-    use crate::cluster::view::ClusterView;
+    use crate::checks::{HostSeen, Severity};
+    use crate::layout::Role;
+    use crate::view::ClusterView;
 
     #[test]
     fn a_backup_that_is_not_where_it_should_be_is_bad() {

@@ -6,9 +6,9 @@ use super::nodes::stopped;
 use super::scene::{HostSeen, Scene};
 use super::symptoms::{SLOWING, Symptoms, because};
 use super::text::{percent, size, time};
-use crate::cluster::quorum::{quorum, survives};
-use crate::cluster::safety::node_of;
-use crate::cluster::view::{ClusterView, MemberView};
+use k3sup_rs_core::quorum::{quorum, survives};
+use crate::safety::node_of;
+use crate::view::{ClusterView, MemberView};
 
 /// All of it.
 pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
@@ -30,7 +30,7 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
 
 /// What the servers that answer see; one that sees a leader counts more.
 pub(super) fn best_view(scene: &Scene) -> Option<&ClusterView> {
-    crate::cluster::apart::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
+    crate::apart::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
 }
 
 /// No server answers.

@@ -2,8 +2,8 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::pki::Token;
-use crate::secret::Secret;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
 
 /// How many digits of a token's hash K3s shows.
 const DIGITS: usize = 12;
@@ -26,7 +26,7 @@ pub fn short_hash(password: &Secret) -> String {
 /// Why not: it has the form of a bootstrap token, which K3s then takes for one, so that no node joins
 /// any more (k3s-io/k3s#13004); or it admits agents alone.
 pub fn check_new(token: &Token) -> Result<(), &'static str> {
-    if token.user == crate::pki::token::AGENT_USER {
+    if token.user == k3sup_rs_core::pki::token::AGENT_USER {
         return Err("it is one for agents alone");
     }
     let part = |text: &str, length| {

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{quorum, survives};
 use super::safety::{Rule, SafetyFinding, node_of};
 use super::view::{ClusterView, MemberView};
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::view::NodeView;
+use crate::view::NodeView;
 
 fn view(up: &[bool]) -> ClusterView {
     let member = |(at, up): (usize, &bool)| MemberView {

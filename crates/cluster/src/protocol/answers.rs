@@ -8,9 +8,9 @@ use super::machine::Machine;
 use super::measure::Measured;
 #[cfg(doc)]
 use super::{Change, Read};
-use crate::cluster::k3s::installed::Installed;
-use crate::cluster::snapshots::SnapshotView;
-use crate::cluster::view::{ClusterView, DiskView};
+use crate::k3s::installed::Installed;
+use crate::snapshots::SnapshotView;
+use crate::view::{ClusterView, DiskView};
 
 /// The answer to one [`Read`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub enum Observed {
     /// To [`Read::Snapshots`], by name; a directory that is not there holds none.
     Snapshots(Vec<SnapshotView>),
     /// To [`Read::LogEnd`]; `None` when there is no log.
-    LogEnd(Option<crate::cluster::restore::LogEnd>),
+    LogEnd(Option<crate::restore::LogEnd>),
     /// To [`Read::StoreHash`]: the revision and the hash.
     StoreHash(i64, u32),
     /// To [`Read::Measure`].
@@ -201,7 +201,7 @@ pub enum PathKind {
 pub struct Output {
     /// Exit status; 128 + n when signal n ended it.
     pub status: i32,
-    /// Standard output, at most [`crate::limits::OUTPUT_BYTES_MAX`].
+    /// Standard output, at most [`k3sup_rs_core::limits::OUTPUT_BYTES_MAX`].
     pub stdout: Bytes,
     /// Standard error, likewise.
     pub stderr: Bytes,

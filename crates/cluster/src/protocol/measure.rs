@@ -4,9 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::store::{StoreEndpoint, StoreStatus};
-use crate::cluster::layout::K3sNode;
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::cluster::view::CertificateView;
+use crate::layout::K3sNode;
+use crate::snapshots::SnapshotStanding;
+use crate::view::CertificateView;
 
 /// Something to measure.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

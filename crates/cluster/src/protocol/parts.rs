@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// Who holds the operators' lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@
 //! (`pkg/etcd/etcd.go`, `setName`), and while it is fenced only the restore itself gives it one. So the
 //! fence lists the names of before.
 
-use crate::cluster::fence::Fence;
-use crate::cluster::view::DiskView;
+use crate::fence::Fence;
+use crate::view::DiskView;
 
 /// What stands for the cluster of before.
 const BEFORE: &str = "before";

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use super::{Halt, Intent, Seen, Step};
-use crate::cluster::fence::{Fence, Operation};
+use crate::fence::{Fence, Operation};
 
 /// All steps that are left, in order, as far as is seen now. None: it is done.
 ///

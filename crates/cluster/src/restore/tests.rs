@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::quorum::quorum;
+use k3sup_rs_core::quorum::quorum;
 
 const OLD: &str = "a";
 

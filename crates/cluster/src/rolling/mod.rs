@@ -7,7 +7,7 @@ pub mod skew;
 mod tests;
 mod version;
 
-use super::quorum::quorum;
+use k3sup_rs_core::quorum::quorum;
 use super::safety::{Rule, SafetyFinding, node_of};
 use super::view::{ClusterView, MemberView};
 

@@ -3,7 +3,7 @@
 //! Kubernetes' version skew policy, and what etcd takes over from an older one.
 
 pub use super::version::{Version, is_newer};
-use crate::cluster::safety::{Rule, SafetyFinding};
+use crate::safety::{Rule, SafetyFinding};
 
 /// So many minors may a kubelet be older than the API servers.
 const KUBELET_MINORS: i64 = 3;

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::view::NodeView;
+use crate::view::NodeView;
 
 fn member(number: usize, voter: bool, healthy: bool, lag: u64) -> MemberView {
     MemberView {

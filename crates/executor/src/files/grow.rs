@@ -10,10 +10,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
 use super::{absolute, create_private, failed};
-use crate::digest::Sha256;
-use crate::host::serve::blocking;
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
+use k3sup_rs_core::digest::Sha256;
+use crate::serve::blocking;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// What a file that grows is called, beside the place it gets.
 pub(crate) const PART_ENDING: &str = ".k3sup-part";

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::look::hash_file;
 use super::{failed, make_private_directory, replace_private, unix_ms};
-use crate::digest::Sha256;
-use crate::protocol::error::HostResult;
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// Smaller files are hashed sooner than a note is written.
 const BYTES_MIN: u64 = 4 * 1024 * 1024;

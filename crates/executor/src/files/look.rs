@@ -9,10 +9,10 @@ use bytes::Bytes;
 use rustix::fs::{Access, AtFlags, CWD, OFlags};
 
 use super::{Hashes, MODE_BITS, absolute, failed, lstat};
-use crate::digest::Sha256;
-use crate::host::users;
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, HostErrorKind, Inode, Observed, PathFacts, PathKind};
+use k3sup_rs_core::digest::Sha256;
+use crate::users;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, Inode, Observed, PathFacts, PathKind};
 
 /// Most files that are listed at once.
 const TREE_ENTRIES_MAX: usize = 100_000;

@@ -28,9 +28,9 @@ pub(crate) use look::{
 };
 pub(crate) use put::put;
 
-use crate::host::users;
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, HostErrorKind};
+use crate::users;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
 
 /// Permission bits: `rwx` three times and the three special ones.
 const MODE_BITS: u32 = 0o7777;

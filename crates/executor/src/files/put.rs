@@ -13,11 +13,11 @@ use super::{
     Hashes, MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
     temporary_beside,
 };
-use crate::digest::Sha256;
-use crate::host::commands;
-use crate::host::serve::blocking;
-use crate::protocol::error::HostResult;
-use crate::protocol::{Change, CommandSpec, Done, FileContent, HostError};
+use k3sup_rs_core::digest::Sha256;
+use crate::commands;
+use crate::serve::blocking;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HostError};
 
 /// There when SELinux is on.
 const SELINUX: &str = "/sys/fs/selinux/enforce";

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::protocol::{Change, FileContent, PathKind, SecretText};
+use k3sup_rs_cluster::protocol::{Change, FileContent, PathKind, SecretText};
 
 fn text(path: &Path) -> String {
     path.to_str().unwrap().to_owned()
@@ -371,6 +371,6 @@ fn reading_stops_at_the_limit() {
     let below = dir.path().join("not/yet/there");
     assert!(matches!(
         space(&text(&below)).unwrap(),
-        crate::protocol::Observed::Space { total_bytes: 1.., .. }
+        k3sup_rs_cluster::protocol::Observed::Space { total_bytes: 1.., .. }
     ));
 }

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 
-use crate::host::files::absolute;
-use crate::protocol::error::HostResult;
-use crate::protocol::{DiskSpeed, HostError};
+use crate::files::absolute;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{DiskSpeed, HostError};
 
 /// Bytes in one write: what fio's options above say.
 const BLOCK_BYTES: usize = 2300;

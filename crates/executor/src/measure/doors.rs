@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::protocol::{Door, Opened};
+use k3sup_rs_cluster::protocol::{Door, Opened};
 
 /// Longest that anybody may have listeners.
 const TIME_MAX: Duration = Duration::from_secs(120);

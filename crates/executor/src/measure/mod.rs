@@ -7,14 +7,16 @@ mod probe;
 mod vitals;
 
 pub(crate) use doors::Doors;
-pub use node::certificates;
-pub(super) use node::metrics;
+pub use k3sup_rs_node_admin::measure::certificates;
+pub(super) use k3sup_rs_node_admin::measure::metrics;
 
-use crate::cluster::k3s::log;
-use crate::host::serve::blocking;
-use crate::host::{Host, k3s, maintenance};
-use crate::protocol::error::HostResult;
-use crate::protocol::{Measure, Measured};
+use k3sup_rs_cluster::k3s::log;
+use crate::serve::blocking;
+use crate::Host;
+use k3sup_rs_k3s::host as k3s;
+use k3sup_rs_node_admin::maintenance;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Measure, Measured};
 
 /// The built-in node logs little, and its last lines have the cause of a failure.
 const BUILT_IN_LOG_LINES: u32 = 20;
@@ -39,7 +41,7 @@ pub(crate) async fn measure(what: Measure, host: &Host) -> HostResult<Measured> 
             Measured::Probe(probe::probe(&door, greeting.as_deref(), timeout_ms).await)
         }
         Measure::Certificates { data_dir } => {
-            Measured::Certificates(blocking(move || Ok(node::certificates(&data_dir))).await?)
+            Measured::Certificates(blocking(move || Ok(k3sup_rs_node_admin::measure::certificates(&data_dir))).await?)
         }
         Measure::Metrics(source) => Measured::Metrics(metrics(&source).await?),
         Measure::Store(endpoint) => Measured::Store(maintenance::status(&endpoint).await?),

@@ -9,7 +9,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::doors::socket_address;
-use crate::protocol::{Door, Reached};
+use k3sup_rs_cluster::protocol::{Door, Reached};
 
 /// How often it is tried after a success: the shortest counts, for the others waited for a
 /// processor.
@@ -91,8 +91,8 @@ fn micros(begun: Instant) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::measure::Doors;
-    use crate::protocol::Opened;
+    use crate::measure::Doors;
+    use k3sup_rs_cluster::protocol::Opened;
 
     const LIMIT_MS: u64 = 20_000;
 

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::host::files;
-use crate::protocol::Vitals;
+use crate::files;
+use k3sup_rs_cluster::protocol::Vitals;
 
 pub(super) fn read() -> Vitals {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();

@@ -3,8 +3,8 @@ use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::limits::HOST_FRAME_BYTES_MAX;
-use crate::protocol::{CommandSpec, FileContent, LockHolder};
+use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
+use k3sup_rs_cluster::protocol::{CommandSpec, FileContent, LockHolder};
 
 struct Caller {
     stream: DuplexStream,

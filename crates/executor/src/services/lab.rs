@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::ASK_TIMEOUT_MS;
-use crate::lab::supervisor::client::{Request, Response, call};
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
+use crate::lab::{Request, Response, call};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
 pub(super) async fn facts(root: &Path, name: &str) -> HostResult<ServiceFacts> {
     let request = Request::Status { name: name.to_owned() };

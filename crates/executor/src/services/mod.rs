@@ -7,9 +7,9 @@ mod systemd;
 
 use std::path::{Path, PathBuf};
 
-use crate::host::commands;
-use crate::protocol::error::HostResult;
-use crate::protocol::{CommandSpec, HostError, HostErrorKind, Output, ServiceAction, ServiceFacts};
+use crate::commands;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, Output, ServiceAction, ServiceFacts};
 
 /// How long a question to a service manager may take, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 30_000;
@@ -141,7 +141,7 @@ fn judge(name: &str, action: ServiceAction, output: &Output, see: &str) -> HostR
 /// Last lines of a text file; empty when it is not there.
 async fn tail(path: &Path, lines: u32) -> HostResult<String> {
     let path = path.to_owned();
-    crate::host::serve::blocking(move || last_lines(&path, lines)).await
+    crate::serve::blocking(move || last_lines(&path, lines)).await
 }
 
 /// Looks at no more of the file's end than an answer may have.
@@ -154,7 +154,7 @@ fn last_lines(path: &Path, lines: u32) -> HostResult<String> {
         Err(error) => return Err(failed(&error)),
     };
     let length = file.metadata().map_err(|error| failed(&error))?.len();
-    let limit = u64::try_from(crate::limits::OUTPUT_BYTES_MAX).unwrap_or(u64::MAX);
+    let limit = u64::try_from(k3sup_rs_core::limits::OUTPUT_BYTES_MAX).unwrap_or(u64::MAX);
     file.seek(SeekFrom::Start(length.saturating_sub(limit))).map_err(|error| failed(&error))?;
     let mut bytes = Vec::new();
     file.take(limit).read_to_end(&mut bytes).map_err(|error| failed(&error))?;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::{ask, judge, run};
-use crate::protocol::error::HostResult;
-use crate::protocol::{ServiceAction, ServiceFacts};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{ServiceAction, ServiceFacts};
 
 /// Where services start with the machine.
 const RUNLEVEL: &str = "default";

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use super::sources::{SOURCES, fingerprint};
 use super::{ask, judge, run};
-use crate::host::files::unix_ms;
-use crate::protocol::error::HostResult;
-use crate::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
+use crate::files::unix_ms;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
 /// What is asked of a unit (systemctl(1), `show`).
 const PROPERTIES: &str =

@@ -15,10 +15,10 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Method};
 use serde_json::Value as Json;
 
-use crate::cluster::layout::K3sNode;
-use crate::error::chain;
-use crate::pki::{KeyPairPem, tls};
-use crate::secret::Secret;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::{KeyPairPem, tls};
+use k3sup_rs_core::secret::Secret;
 
 /// Time limit of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ impl Endpoint {
     /// The administrator's has the PEM texts inline, the kubelet's names their files.
     fn of(kubeconfig: &str) -> Option<Self> {
         let text = std::fs::read_to_string(kubeconfig).ok()?;
-        let config = crate::yaml::parse(kubeconfig, &text).ok()?.root().to_json();
+        let config = k3sup_rs_core::yaml::parse(kubeconfig, &text).ok()?.root().to_json();
         let only = |list: &str, key: &str| match config.get(list)?.as_array()?.as_slice() {
             [entry] => entry.get(key),
             _ => None,

@@ -3,17 +3,17 @@
 use std::fs;
 use std::path::Path;
 
-use crate::host::files::rename;
-use crate::pki::successor::successor;
-use crate::pki::{KeyPairPem, files};
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
-use crate::secret::Secret;
+use k3sup_rs_executor::files::rename;
+use k3sup_rs_core::pki::successor::successor;
+use k3sup_rs_core::pki::{KeyPairPem, files};
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_core::secret::Secret;
 
 /// K3s's CAs, as their files below `server/tls` begin.
 const KINDS: [&str; 5] = ["server", "client", "request-header", "etcd/peer", "etcd/server"];
 
-/// Makes [`crate::protocol::Change::MakeK3sAuthorities`]. Blocks.
+/// Makes [`k3sup_rs_cluster::protocol::Change::MakeK3sAuthorities`]. Blocks.
 pub(crate) fn make(data_dir: &str, path: &str) -> HostResult<()> {
     let present = Path::new(data_dir).join("server/tls");
     let read = |name: &str| {

@@ -6,11 +6,11 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 use x509_parser::pem::Pem;
 
-use crate::cluster::fence::{K3S_MARK, K3sMark};
-use crate::cluster::view::{Datastore, DiskView};
-use crate::pki::token;
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
+use k3sup_rs_cluster::fence::{K3S_MARK, K3sMark};
+use k3sup_rs_cluster::view::{Datastore, DiskView};
+use k3sup_rs_core::pki::token;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// A cluster whose CA is not on the disk: it belongs to some cluster, and to none that is known.
 const UNKNOWN_CLUSTER: &str = "unknown";
@@ -18,7 +18,7 @@ const UNKNOWN_CLUSTER: &str = "unknown";
 /// How many digits of the CA's hash stand for the cluster: K3s keeps no number of it on disk.
 const CLUSTER_DIGITS: usize = 16;
 
-/// To [`crate::protocol::Read::K3sDisk`]. Blocks. `None` when the server has no datastore of its
+/// To [`k3sup_rs_cluster::protocol::Read::K3sDisk`]. Blocks. `None` when the server has no datastore of its
 /// own. A member's name stands for its number, which is only in the store.
 pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     let db = Path::new(data_dir).join("server/db");

@@ -22,16 +22,16 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::Value as Json;
 
-use crate::cluster::layout::K3sNode;
-use crate::cluster::view::ClusterView;
-use crate::host::commands;
-use crate::protocol::error::HostResult;
-use crate::protocol::{CommandSpec, HostError, ServiceAction};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_executor::commands;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, ServiceAction};
 
-use crate::cluster::restore::LogEnd;
+use k3sup_rs_cluster::restore::LogEnd;
 
 pub(crate) use disk::disk;
-pub(crate) use installed::installed;
+pub(crate) use k3sup_rs_executor::installed_k3s::installed;
 pub(super) use store::tls_files as store_tls_files;
 
 /// How long one question to the API may take, in milliseconds; the process may be slow to start.
@@ -73,20 +73,20 @@ pub(crate) async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String>
     }
 }
 
-/// Makes [`crate::protocol::Change::HandOverK3s`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::HandOverK3s`].
 pub(crate) async fn hand_over(node: &K3sNode) -> HostResult<()> {
     store::hand_over(&node.data_dir)
         .await
         .map_err(|why| HostError::other(format!("no other server takes over: {why}")))
 }
 
-/// To [`crate::protocol::Read::K3sLogEnd`]. Blocks.
+/// To [`k3sup_rs_cluster::protocol::Read::K3sLogEnd`]. Blocks.
 pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
     let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
     wal::log_end(std::path::Path::new(data_dir)).map_err(failed)
 }
 
-/// To [`crate::protocol::Read::K3sStoreHash`].
+/// To [`k3sup_rs_cluster::protocol::Read::K3sStoreHash`].
 pub(crate) async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
     let failed =
         |why: String| HostError::other(format!("cannot ask the store for its hash: {why}"));
@@ -129,7 +129,7 @@ static ENDED: AtomicU64 = AtomicU64::new(0);
 pub(crate) fn note(name: &str, action: ServiceAction) {
     let is_k3s = name == "k3s" || name.starts_with("k3s-");
     if is_k3s && matches!(action, ServiceAction::Stop | ServiceAction::Restart) {
-        ENDED.store(crate::host::files::unix_ms() / 1000, Ordering::Relaxed);
+        ENDED.store(k3sup_rs_executor::files::unix_ms() / 1000, Ordering::Relaxed);
     }
 }
 

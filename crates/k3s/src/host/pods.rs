@@ -12,8 +12,8 @@ use futures::StreamExt as _;
 use serde_json::{Value as Json, json};
 
 use super::{POLL_INTERVAL, api};
-use crate::cluster::layout::K3sNode;
-use crate::protocol::{POD_PROBES_AT_ONCE, PodProbe};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{POD_PROBES_AT_ONCE, PodProbe};
 
 /// The probe's namespace, which always exists and which admission policies usually exempt.
 const NAMESPACE: &str = "/api/v1/namespaces/kube-system";
@@ -33,7 +33,7 @@ const IMAGE_REASONS: [&str; 3] = ["ErrImageNeverPull", "ErrImagePull", "ImagePul
 /// How often the deletion of a probe is tried.
 const DELETE_ATTEMPTS: usize = 3;
 
-/// Answers [`crate::protocol::Read::K3sSandboxFailures`]; `None` if the API does not answer.
+/// Answers [`k3sup_rs_cluster::protocol::Read::K3sSandboxFailures`]; `None` if the API does not answer.
 ///
 /// This is only a suspicion: the cause may be in the pod, such as a missing runtime class.
 pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
@@ -50,7 +50,7 @@ pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
     Some(nodes.into_iter().map(str::to_owned).collect())
 }
 
-/// Carries out [`crate::protocol::Change::ProbeK3sPods`].
+/// Carries out [`k3sup_rs_cluster::protocol::Change::ProbeK3sPods`].
 pub(crate) async fn probe(
     server: &K3sNode,
     targets: Vec<String>,

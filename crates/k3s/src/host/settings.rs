@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::installed::Disk;
-use crate::cluster::k3s::installed::{Files, Installed, find};
-use crate::cluster::layout::K3sNode;
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
+use k3sup_rs_executor::installed_k3s::Disk;
+use k3sup_rs_cluster::k3s::installed::{Files, Installed, find};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// Returns the installation of `node` with every setting in force: flags, environment, configuration
 /// file and all drop-ins. Blocks.
@@ -37,7 +37,7 @@ impl Files for WithOwnDropIns {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 
     #[test]
     fn flags_environment_and_our_drop_ins_count_on_an_adopted_server() {

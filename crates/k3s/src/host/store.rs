@@ -8,12 +8,9 @@ use futures::FutureExt;
 use serde_json::{Value as Json, json};
 
 use super::view::{Health, Member};
-use crate::node::ports;
-use crate::rpc::client::{Client, TlsFiles, connect};
-use crate::rpc::pb::etcdserverpb::{
-    Member as StoreMember, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest,
-    StatusRequest, StatusResponse,
-};
+use k3sup_rs_executor::ports;
+use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb::{Member as StoreMember, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest, StatusRequest, StatusResponse};
 
 /// How long one member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,7 +25,7 @@ const BOOTSTRAP_END: &str = "/bootstrap0";
 const LOCAL: &str = "https://127.0.0.1:2379";
 
 /// Returns the files of the client certificate that K3s's API server uses for etcd.
-pub(in crate::host) fn tls_files(data_dir: &str) -> TlsFiles {
+pub(crate) fn tls_files(data_dir: &str) -> TlsFiles {
     let dir = Path::new(data_dir).join("server/tls/etcd");
     let file = |name: &str| dir.join(name);
     TlsFiles { ca: file("server-ca.crt"), cert: file("client.crt"), key: file("client.key") }

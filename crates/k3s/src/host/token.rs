@@ -11,14 +11,14 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use super::store;
-use crate::cluster::k3s::token::short_hash;
-use crate::error::chain;
-use crate::node::http::{Connector, basic};
-use crate::pki::token::SERVER_USER;
-use crate::pki::{Token, tls};
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
-use crate::secret::Secret;
+use k3sup_rs_cluster::k3s::token::short_hash;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_node::node::http::{Connector, basic};
+use k3sup_rs_core::pki::token::SERVER_USER;
+use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_core::secret::Secret;
 
 /// Where a server takes a new token (`pkg/server/handlers/router.go`).
 const PATH: &str = "/v1-k3s/token";
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `k3s token rotate` waits until all members of the store know (`pkg/cli/token/token.go`).
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// To [`crate::protocol::Read::K3sTokenHash`]: what the store says; without an etcd on this server,
+/// To [`k3sup_rs_cluster::protocol::Read::K3sTokenHash`]: what the store says; without an etcd on this server,
 /// what K3s keeps on its disk.
 pub(crate) async fn hash(data_dir: &str) -> HostResult<String> {
     let there = |path: &str| Path::new(data_dir).join(path).exists();
@@ -51,7 +51,7 @@ pub(crate) async fn hash(data_dir: &str) -> HostResult<String> {
     }
 }
 
-/// Makes [`crate::protocol::Change::RotateK3sToken`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::RotateK3sToken`].
 pub(crate) async fn rotate(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
     put(data_dir, supervisor, new).await?;
     tokio::time::sleep(SETTLING).await;

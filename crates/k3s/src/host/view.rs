@@ -6,10 +6,10 @@ use serde_json::Value as Json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::cluster::layout::K3sNode;
-use crate::cluster::safety::node_of;
-use crate::cluster::view::{ClusterView, MemberView, NodeView};
-use crate::rpc::pb::etcdserverpb::StatusResponse;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::safety::node_of;
+use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
+use k3sup_rs_store::rpc::pb::etcdserverpb::StatusResponse;
 
 /// Label and role of a server with embedded etcd.
 const ROLE_LABEL: &str = "node-role.kubernetes.io/";
@@ -316,7 +316,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 
     fn asked() -> K3sNode {
         Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1")

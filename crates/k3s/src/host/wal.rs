@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
-use crate::cluster::restore::LogEnd;
+use k3sup_rs_cluster::restore::LogEnd;
 
 /// Where the segments are, under K3s's data directory.
 const SEGMENTS: &str = "server/db/etcd/member/wal";

@@ -3,13 +3,14 @@
 //! The kubelet's `failCgroupV1` exists since Kubernetes 1.31 and is on by default since 1.35
 //! (KEP-5573).
 
-use crate::cluster::rolling::skew::Version;
-use crate::error::{ExitCode, Failure};
-use crate::protocol::{CommandSpec, Observed, Read};
-use crate::run::Run;
-use crate::run::address::{Place, said};
-use crate::run::host::HostRun;
-use crate::template::Var;
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_runner::Run;
+use k3sup_rs_runner::address::Place;
+use k3sup_rs_distribution::settings::said;
+use k3sup_rs_runner::host::HostRun;
+use k3sup_rs_ansible::template::Var;
 
 /// The first release whose kubelet refuses cgroup v1 by default.
 const FIRST_REFUSING: &str = "v1.35.0";
@@ -27,7 +28,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// A kubelet would not start. Nothing was changed.
-    pub(in crate::run) async fn refuse_cgroup_v1(
+    pub(crate) async fn refuse_cgroup_v1(
         &mut self,
         applies_settings: bool,
     ) -> Result<(), Failure> {

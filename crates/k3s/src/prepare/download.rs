@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::digest::Sha256;
+use k3sup_rs_core::digest::Sha256;
 
 /// How long connecting, and each piece of an answer, may take.
 const STEP_TIME: Duration = Duration::from_secs(60);

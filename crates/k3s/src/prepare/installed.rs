@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use crate::cluster::k3s::installed::{Installed, Settings};
-use crate::inventory::is_secret_name;
-use crate::template::Var;
+use k3sup_rs_cluster::k3s::installed::{Installed, Settings};
+use k3sup_rs_ansible::inventory::is_secret_name;
+use k3sup_rs_ansible::template::Var;
 
 /// Settings that are never compared: how a node finds and enters its cluster is decided by the run,
 /// and secrets of the cluster stay where they are.

@@ -13,16 +13,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json, json};
 
-use super::Run;
-use super::address::said_role;
-use super::library::{Found, Library};
-use super::vars::PlayVars;
-use crate::cluster::k3s::flags;
-use crate::cluster::layout::{Distribution, Role, kept};
-use crate::cluster::snapshots::endpoint;
-use crate::error::{ExitCode, Failure};
-use crate::protocol::Facts;
-use crate::template::{Engine, Var, Vars};
+use k3sup_rs_runner::Run;
+use crate::node::said_role;
+use k3sup_rs_runner::library::{Found, Library};
+use k3sup_rs_runner::vars::PlayVars;
+use crate::flags;
+use k3sup_rs_cluster::layout::{Distribution, Role, kept};
+use k3sup_rs_cluster::snapshots::endpoint;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::Facts;
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
 pub use source::{Named, k3s_named, k3s_newest};
 use source::{Said, Sources};
 pub use supervisor::k3s_supervisor;

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use super::download::{DownloadError, Downloads};
 use super::elf;
 use super::versions::Choice;
-use crate::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
 
 /// Where releases are, when `k3s_artifact_url` says nothing.
 const ARTIFACT_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
@@ -131,7 +131,7 @@ impl Sources {
             (None, Some(version)) => Named::Release(version.clone()),
             (Some(_), Some(version)) => Named::File(Some(version.clone())),
             (Some(path), None) => {
-                let says = |path: &PathBuf| crate::version::of_k3s(&std::fs::read(path).ok()?);
+                let says = |path: &PathBuf| k3sup_rs_core::version::of_k3s(&std::fs::read(path).ok()?);
                 Named::File(self.files.entry(path).or_insert_with_key(says).clone())
             }
         })

@@ -5,17 +5,18 @@ use serde_json::Value as Json;
 
 use super::Host;
 use super::source::{Named, Sources};
-use crate::cluster::layout::Role;
-use crate::cluster::rolling::skew::{self, NodeVersion, Store, Version, is_newer};
-use crate::cluster::view::{Datastore, DiskView, NodeView};
-use crate::error::{ExitCode, Failure};
-use crate::playbook::Playbook;
-use crate::protocol::{CommandSpec, Observed, Read};
-use crate::run::address::Place;
-use crate::run::event::EventSink;
-use crate::run::host::HostRun;
-use crate::run::{Job, Run};
-use crate::template::Var;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::rolling::skew;
+use k3sup_rs_cluster::rolling::skew::{NodeVersion, Store, Version, is_newer};
+use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_runner::address::Place;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::host::HostRun;
+use k3sup_rs_runner::{Job, Run};
+use k3sup_rs_ansible::template::Var;
 
 /// How long a K3s may take to say its version, in milliseconds.
 const VERSION_MS: u64 = 30_000;
@@ -227,7 +228,7 @@ impl Run<'_> {
         let asked =
             self.cluster.places.get(name).and_then(|place| host.world.peek(&question(place)));
         let said = match asked {
-            Some(Observed::Output(output)) => crate::version::of_k3s(&output.stdout),
+            Some(Observed::Output(output)) => k3sup_rs_core::version::of_k3s(&output.stdout),
             _ => None,
         };
         let node = self.node_of(name);

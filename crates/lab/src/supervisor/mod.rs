@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 use self::service::Service;
 use super::LabError;
 use super::paths::{HostPaths, private_dir, supervisor_socket};
-use crate::protocol::ServiceFacts;
+use k3sup_rs_cluster::protocol::ServiceFacts;
 
 /// What the supervisor is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]

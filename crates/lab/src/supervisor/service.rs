@@ -11,12 +11,13 @@ use tokio::net::UnixDatagram;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
-use crate::lab::LabError;
-use crate::lab::ROOT_VARIABLE;
-use crate::lab::paths::HostPaths;
-use crate::lab::process::{Process, end_group};
-use crate::lab::unit::{self, Restart, Unit};
-use crate::protocol::ServiceFacts;
+use crate::LabError;
+use k3sup_rs_executor::lab::ROOT_VARIABLE;
+use crate::paths::HostPaths;
+use crate::process::{Process, end_group};
+use crate::unit;
+use crate::unit::{Restart, Unit};
+use k3sup_rs_cluster::protocol::ServiceFacts;
 
 /// Where a service stands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

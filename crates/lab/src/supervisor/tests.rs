@@ -65,7 +65,7 @@ async fn a_service_that_ends_is_started_again() {
         host("echo life; exec sleep 600", "Restart=always\nRestartSec=0").await;
     let first =
         ask(dir.path(), Request::Start { name: name() }).await.service.unwrap().pid.unwrap();
-    crate::lab::process::end_group(first);
+    crate::process::end_group(first);
     loop {
         let facts = ask(dir.path(), Request::Status { name: name() }).await.service.unwrap();
         if facts.active && facts.pid.is_some_and(|pid| pid != first) {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::config::Retention;
-use crate::raft::api::Consensus;
-use crate::store::state::State;
-use crate::store::types::{Command, Revision};
+use k3sup_rs_store::raft::api::Consensus;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, Revision};
 
 /// How often revisions are counted.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);

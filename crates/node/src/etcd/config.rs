@@ -8,10 +8,10 @@ use super::duration;
 use super::source::Values;
 use super::tokens::AuthToken;
 use super::urls::{Url, texts};
-use crate::error::{ExitCode, Failure};
-use crate::limits::QUOTA_BYTES_DEFAULT;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use crate::node::config::etcd::EtcdArgs;
-use crate::rpc::{Access, Limits, Login};
+use k3sup_rs_store::rpc::{Access, Limits, Login};
 
 /// etcd's default peer URL.
 const PEER_URL: &str = "http://localhost:2380";

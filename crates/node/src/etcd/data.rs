@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::node::identity::hex_number;
-use crate::pki::files;
-use crate::store::types::{ClusterId, MemberId, MemberRecord};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
 
 /// The newest format that is read here.
 const FORMAT: u32 = 1;

@@ -3,7 +3,7 @@
 
 use sha1::{Digest, Sha1};
 
-use crate::store::types::{ClusterId, MemberId};
+use k3sup_rs_store::store::types::{ClusterId, MemberId};
 
 /// The number of a member of a new cluster.
 pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {

@@ -16,7 +16,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::config::LogConfig;
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 /// Sets up the log of this process.
 ///

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use super::config::Config;
 use super::data::{DataDir, PART};
 use super::server::begin;
-use crate::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use crate::node::database::HashCheck;
 use crate::node::snapshots::load::load;
-use crate::pki::files;
-use crate::raft::reset;
-use crate::store::fs::{remove_dir_all, sync_dir};
-use crate::store::state::State;
-use crate::store::types::{Command, Revision};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_store::raft::reset;
+use k3sup_rs_core::fs::{remove_dir_all, sync_dir};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, Revision};
 
 /// How to restore.
 #[derive(Clone, Debug)]

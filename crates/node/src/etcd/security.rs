@@ -11,14 +11,15 @@ use rustls::{ServerConfig, SupportedProtocolVersion};
 
 use super::config::{Security, Versions};
 use super::urls::Url;
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::node::records::unix_now;
-use crate::pki::authority::{Authority, Leaf, Purpose};
-use crate::pki::inspect::Facts;
-use crate::pki::tls::{self, ALPN_HTTP, ClientAuth, Roots, Shown};
-use crate::pki::{KeyPairPem, PkiError, files};
-use crate::raft::{Identify, PeerClaim, PeerTls};
-use crate::secret::Secret;
+use k3sup_rs_core::pki::authority::{Authority, Leaf, Purpose};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::tls;
+use k3sup_rs_core::pki::tls::{ALPN_HTTP, ClientAuth, Roots, Shown};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, files};
+use k3sup_rs_store::raft::{Identify, PeerClaim, PeerTls};
+use k3sup_rs_core::secret::Secret;
 
 /// How often files are looked at for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);

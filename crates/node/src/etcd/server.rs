@@ -17,19 +17,21 @@ use super::data::{DataDir, Identity, PART};
 use super::ids;
 use super::security::Armed;
 use super::urls::Url;
-use crate::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use crate::node::disk::{self, StoreDisk};
 use crate::node::host::check_ports;
 use crate::node::records::unix_now;
-use crate::pki::files;
-use crate::raft::api::Consensus;
-use crate::raft::reset::{self, Source};
-use crate::raft::{About, PeerTls, RaftNode, RaftOptions, Timing, who_is_there};
-use crate::rpc::metrics::Metrics;
-use crate::rpc::{self, Entrance, Offer, Tokens, member};
-use crate::store::fs::remove_dir_all;
-use crate::store::state::State;
-use crate::store::types::{ClusterId, MemberId, MemberRecord};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_store::raft::api::Consensus;
+use k3sup_rs_store::raft::reset;
+use k3sup_rs_store::raft::reset::Source;
+use k3sup_rs_store::raft::{About, PeerTls, RaftNode, RaftOptions, Timing, who_is_there};
+use k3sup_rs_store::rpc::metrics::Metrics;
+use k3sup_rs_store::rpc;
+use k3sup_rs_store::rpc::{Entrance, Offer, Tokens, member};
+use k3sup_rs_core::fs::remove_dir_all;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
 
 /// How often the way to readiness is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -382,7 +384,7 @@ fn options(
             election_ms: millis(config.etcd.election_timeout),
         },
         snapshot_count: config.etcd.snapshot_count,
-        observers: crate::raft::Observers::default(),
+        observers: k3sup_rs_store::raft::Observers::default(),
     })
 }
 

@@ -6,8 +6,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::flags::{FLAGS, Flag, Kind, Use, find};
-use crate::error::{ExitCode, Failure};
-use crate::yaml::{self, Node, Value};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::{Node, Value};
 
 /// Where a value was given.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::config::{Config, Retention, Versions};
 use super::source::{Values, gather};
 use super::{flags, ids};
-use crate::error::Failure;
+use k3sup_rs_core::error::Failure;
 
 fn values(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Values, Failure> {
     let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
@@ -129,7 +129,7 @@ fn a_file_stands_alone_and_has_places() {
 #[test]
 fn a_quota_below_zero_is_none() {
     let quota = |text: &str| config(&["--quota-backend-bytes", text]).map(|c| c.etcd.quota_bytes);
-    assert_eq!(quota("0"), Ok(crate::limits::QUOTA_BYTES_DEFAULT));
+    assert_eq!(quota("0"), Ok(k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT));
     assert_eq!(quota("-1"), Ok(u64::MAX));
     assert_eq!(quota("12345"), Ok(12_345));
     assert!(quota("much").unwrap_err().contains("`much` is not a number"));
@@ -275,7 +275,7 @@ fn limits_are_set_and_beyond_what_is_served_refused() {
     assert_eq!(limits.keepalive_timeout, Duration::from_secs(5));
     assert_eq!(limits.ping_interval, Duration::from_secs(10));
     let limits = config(&[]).unwrap().etcd.limits;
-    assert_eq!(limits, crate::rpc::Limits::default());
+    assert_eq!(limits, k3sup_rs_store::rpc::Limits::default());
     let zero = config(&["--grpc-keepalive-interval=0s", "--max-concurrent-streams=0"]).unwrap();
     assert_eq!(zero.etcd.limits, limits);
     let zero = config(&["--grpc-keepalive-min-time=0s"]).unwrap();

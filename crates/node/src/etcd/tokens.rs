@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::duration;
-use crate::error::{ExitCode, Failure};
-use crate::rpc::Tokens;
-use crate::rpc::jwt::{Jwt, JwtOptions, Method};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::Tokens;
+use k3sup_rs_store::rpc::jwt::{Jwt, JwtOptions, Method};
 
 /// How long a token of JWT holds when nothing is said (etcd's `DefaultTTL`).
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);

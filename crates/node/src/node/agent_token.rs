@@ -8,7 +8,7 @@ use super::context::Context;
 use super::join::plain;
 use super::records::Settings;
 use super::secrets;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// Tells the cluster what this server is started with, then writes the file.
 pub(super) async fn tell(context: &Context, config: &ServerConfig) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use super::config::ServerConfig;
 use super::identity::{Identity, Phase};
-use crate::pki::{Token, TokenError};
+use k3sup_rs_core::pki::{Token, TokenError};
 
 /// What a server does first.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::config::ServerConfig;
 use super::identity::DataDir;
-use crate::limits::CLIENT_PORT;
-use crate::pki::token::{AGENT_USER, SERVER_USER};
-use crate::pki::tree::Leaves;
-use crate::pki::{Token, files};
-use crate::secret::Secret;
-use crate::store::fs::remove_file;
+use k3sup_rs_core::limits::CLIENT_PORT;
+use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
+use k3sup_rs_core::pki::tree::Leaves;
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::fs::remove_file;
 
 /// Writes the cluster's token, before anything else of the cluster is on disk.
 pub fn write_token(data: &DataDir, ca: &str, password: &Secret) -> io::Result<()> {

@@ -14,9 +14,9 @@ use super::keys::Standing;
 use super::snapshots::api::SnapshotRequest;
 use super::supervisor::rotation::{CaStep, Stage, TokenRotate};
 use super::wire::Sent;
-use crate::cluster::view::{ClusterView, DiskView};
-use crate::pki::{KeyPairPem, PkiError, Tree, files, tls};
-use crate::secret::Secret;
+use k3sup_rs_cluster::view::{ClusterView, DiskView};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, Tree, files, tls};
+use k3sup_rs_core::secret::Secret;
 
 /// How long one question may take.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,8 +15,8 @@ use super::keys::Keys;
 use super::records::{Records, unix_now};
 use super::secrets::Guard;
 use super::snapshots::keeper::Keeper;
-use crate::raft::api::{Consensus, RaftStatus};
-use crate::store::state::State;
+use k3sup_rs_store::raft::api::{Consensus, RaftStatus};
+use k3sup_rs_store::store::state::State;
 
 /// How often a server writes whom it heard of, and an agent says that it is there.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,7 +65,7 @@ impl Context {
         consensus: Arc<dyn Consensus>,
         disk: Arc<StoreDisk>,
         keys: Arc<Keys>,
-    ) -> Result<Self, crate::pki::PkiError> {
+    ) -> Result<Self, k3sup_rs_core::pki::PkiError> {
         let state = Arc::clone(&disk.state);
         let config = keys.asking()?;
         Ok(Self {

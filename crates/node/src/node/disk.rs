@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::database;
-use crate::raft::{CHECKPOINT, CheckpointHandle, Observer, Observers};
-use crate::rpc::disk::Disk;
-use crate::rpc::metrics::Metrics;
-use crate::store::fs::create_private_file;
-use crate::store::state::State;
-use crate::store::types::{ClusterId, MemberId};
+use k3sup_rs_store::raft::{CHECKPOINT, CheckpointHandle, Observer, Observers};
+use k3sup_rs_store::rpc::disk::Disk;
+use k3sup_rs_store::rpc::metrics::Metrics;
+use k3sup_rs_core::fs::create_private_file;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{ClusterId, MemberId};
 
 /// A member's files: those under the store's directory.
 pub struct StoreDisk {

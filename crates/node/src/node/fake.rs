@@ -16,13 +16,13 @@ use super::keys::Keys;
 use super::records::Settings;
 use super::secrets;
 use super::snapshots::keeper::Keeper;
-use crate::pki::tree::{Leaves, Owner};
-use crate::pki::{Token, Tree};
-use crate::raft::CheckpointHandle;
-use crate::raft::api::{Applied, Consensus, ConsensusError, LeaseView, RaftStatus};
-use crate::secret::Secret;
-use crate::store::state::State;
-use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
+use k3sup_rs_core::pki::tree::{Leaves, Owner};
+use k3sup_rs_core::pki::{Token, Tree};
+use k3sup_rs_store::raft::CheckpointHandle;
+use k3sup_rs_store::raft::api::{Applied, Consensus, ConsensusError, LeaseView, RaftStatus};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, LeaseId, MemberId, MemberRecord};
 
 /// Consensus without anybody to agree with.
 pub(crate) struct Alone {

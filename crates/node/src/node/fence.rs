@@ -5,10 +5,10 @@ use std::io;
 
 use super::identity::DataDir;
 use super::records::unix_now;
-use crate::cluster::fence::{FENCE, Fence, Operation, Stage};
-use crate::error::{ExitCode, Failure};
-use crate::pki::files;
-use crate::store::types::ClusterId;
+use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, Stage};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_store::store::types::ClusterId;
 
 /// The fence on disk, if there is one.
 ///

@@ -10,11 +10,11 @@ use tracing_subscriber::EnvFilter;
 
 use super::config::NodeConfig;
 use super::wire::About;
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 /// Version of the binary, as nodes show it.
 pub fn version() -> String {
-    format!("v{}", crate::version::own())
+    format!("v{}", k3sup_rs_core::version::own())
 }
 
 /// Nothing this process makes is for others, and no core dump writes its secrets to disk.
@@ -55,7 +55,7 @@ fn os_image(path: &Path) -> String {
 /// Refuses to start while another process listens on one of `addresses`, and names it.
 pub fn check_ports(addresses: &[SocketAddr]) -> Result<(), Failure> {
     for address in addresses {
-        let found = crate::node::ports::listener(&address.ip().to_string(), address.port());
+        let found = k3sup_rs_executor::ports::listener(&address.ip().to_string(), address.port());
         let Ok(Some(listener)) = found else { continue };
         let who = match (listener.process, listener.pid) {
             (Some(process), Some(pid)) => format!("{process} (pid {pid})"),
@@ -145,8 +145,9 @@ pub fn log(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
 }
 
 /// The secret that proves this node's name: made once, kept.
-pub fn node_password(path: &Path) -> Result<crate::secret::Secret, Failure> {
-    use crate::pki::{files, token::generate_password};
+pub fn node_password(path: &Path) -> Result<k3sup_rs_core::secret::Secret, Failure> {
+    use k3sup_rs_core::pki::files;
+    use k3sup_rs_core::pki::token::generate_password;
     let failed = |what: String| Failure::new(ExitCode::Error, what);
     if let Some(text) = files::read_private(path).map_err(|error| failed(error.to_string()))?
         && !text.trim().is_empty()

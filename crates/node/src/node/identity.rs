@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::view::{Datastore, DiskView};
-use crate::pki::{Tree, files, token};
-use crate::store::types::{ClusterId, MemberId};
+use k3sup_rs_cluster::view::{Datastore, DiskView};
+use k3sup_rs_core::pki::{Tree, files, token};
+use k3sup_rs_store::store::types::{ClusterId, MemberId};
 
 /// How far a member has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

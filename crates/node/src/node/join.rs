@@ -11,12 +11,12 @@ use super::http::{Answer, HttpError, basic};
 use super::identity::{DataDir, Identity, Phase, hex_number};
 use super::trust::{self, TrustError};
 use super::wire::{JoinAnswer, JoinRequest, PROTOCOL, Sent};
-use crate::limits::{CLIENT_PORT, PEER_PORT};
-use crate::pki::token::SERVER_USER;
-use crate::pki::tree::Authorities;
-use crate::pki::{Token, files};
-use crate::secret::Secret;
-use crate::store::fs::remove_file;
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::pki::token::SERVER_USER;
+use k3sup_rs_core::pki::tree::Authorities;
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::fs::remove_file;
 
 /// How long to wait before another try: K3s's second.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub enum JoinError {
     },
     /// The answer's CAs are not usable.
     #[error("the cluster's CAs cannot be used: {0}")]
-    Authorities(#[from] crate::pki::PkiError),
+    Authorities(#[from] k3sup_rs_core::pki::PkiError),
     /// Disk.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -230,8 +230,8 @@ fn settle(
     Ok((identity, authorities))
 }
 
-impl From<crate::pki::TreeError> for JoinError {
-    fn from(error: crate::pki::TreeError) -> Self {
+impl From<k3sup_rs_core::pki::TreeError> for JoinError {
+    fn from(error: k3sup_rs_core::pki::TreeError) -> Self {
         Self::Io(io::Error::other(error))
     }
 }

@@ -15,13 +15,13 @@ use super::bundle;
 use super::config::ServerConfig;
 use super::identity::DataDir;
 use super::join::plain;
-use crate::error::chain;
-use crate::pki::rollover::Believed;
-use crate::pki::tls::Roots;
-use crate::pki::token::ca_hash;
-use crate::pki::tree::{Authorities, Leaves, Owner};
-use crate::pki::{PkiError, Tree, TreeError, files, tls};
-use crate::secret::Secret;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::rollover::Believed;
+use k3sup_rs_core::pki::tls::Roots;
+use k3sup_rs_core::pki::token::ca_hash;
+use k3sup_rs_core::pki::tree::{Authorities, Leaves, Owner};
+use k3sup_rs_core::pki::{PkiError, Tree, TreeError, files, tls};
+use k3sup_rs_core::secret::Secret;
 
 /// How often the days that are left are looked at.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::config::ServerConfig;
 use super::join::plain;
 use super::secrets;
-use crate::cluster::view::NodeView;
-use crate::pki::TokenError;
-use crate::raft::api::{Consensus, ConsensusError};
-use crate::secret::Secret;
-use crate::store::state::State;
-use crate::store::types::{Command, Reply, StoreError};
+use k3sup_rs_cluster::view::NodeView;
+use k3sup_rs_core::pki::TokenError;
+use k3sup_rs_store::raft::api::{Consensus, ConsensusError};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, Reply, StoreError};
 
 /// A node counts as ready for so long after its last heartbeat, in seconds: Kubernetes'
 /// `node-monitor-grace-period` of 40 s.

@@ -16,15 +16,16 @@ use super::join::{member_name, plain, random_id};
 use super::records::{NodeRecord, SETTINGS, Settings, unix_now};
 use super::snapshots::load::load;
 use super::{bundle, fence, secrets};
-use crate::cluster::fence::aside;
-use crate::error::{ExitCode, Failure, chain};
-use crate::limits::{CLIENT_PORT, PEER_PORT};
-use crate::pki::files;
-use crate::pki::tree::Authorities;
-use crate::raft::reset::{self, Loaded, Source};
-use crate::secret::Secret;
-use crate::store::fs::{remove_dir_all, remove_file, sync_dir};
-use crate::store::types::{ClusterId, Command, MemberRecord};
+use k3sup_rs_cluster::fence::aside;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_core::pki::tree::Authorities;
+use k3sup_rs_store::raft::reset;
+use k3sup_rs_store::raft::reset::{Loaded, Source};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::fs::{remove_dir_all, remove_file, sync_dir};
+use k3sup_rs_store::store::types::{ClusterId, Command, MemberRecord};
 
 /// What was made and is not in its place yet.
 const STAGED: &str = "etcd-reset";

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use ring::pbkdf2;
 
-use crate::pki::TokenError;
-use crate::secret::Secret;
+use k3sup_rs_core::pki::TokenError;
+use k3sup_rs_core::secret::Secret;
 
 const ALGORITHM: pbkdf2::Algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
 const NAME: &str = "pbkdf2-sha256";

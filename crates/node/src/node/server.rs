@@ -27,18 +27,19 @@ use super::snapshots::schedule;
 use super::supervisor;
 use super::tasks;
 use super::{bundle, records::Settings};
-use crate::error::{ExitCode, Failure, chain};
-use crate::limits::{CLIENT_PORT, PEER_PORT};
-use crate::pki::inspect::Facts;
-use crate::pki::token::generate_password;
-use crate::pki::tree::{Authorities, Owner, member_id_of};
-use crate::pki::{Token, files, tls};
-use crate::raft::api::Consensus;
-use crate::raft::{Observers, PeerClaim, PeerTls, RaftNode, RaftOptions, StartError, Timing};
-use crate::rpc::{self, metrics::Metrics};
-use crate::secret::Secret;
-use crate::store::state::State;
-use crate::store::types::{ClusterId, MemberRecord};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::token::generate_password;
+use k3sup_rs_core::pki::tree::{Authorities, Owner, member_id_of};
+use k3sup_rs_core::pki::{Token, files, tls};
+use k3sup_rs_store::raft::api::Consensus;
+use k3sup_rs_store::raft::{Observers, PeerClaim, PeerTls, RaftNode, RaftOptions, StartError, Timing};
+use k3sup_rs_store::rpc;
+use k3sup_rs_store::rpc::metrics::Metrics;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{ClusterId, MemberRecord};
 
 /// How often the way to readiness is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -396,7 +397,7 @@ fn raft_options(
     data: &DataDir,
     identity: &Identity,
     keys: &Keys,
-) -> Result<RaftOptions, crate::pki::PkiError> {
+) -> Result<RaftOptions, k3sup_rs_core::pki::PkiError> {
     let (server, client) = keys.peering()?;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Ok(RaftOptions {
@@ -445,7 +446,7 @@ async fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, Failure> {
     let mut listeners = Vec::new();
     for address in addresses {
         let listener = TcpListener::bind(address).await.map_err(|error| {
-            let holder = crate::node::ports::holder(*address);
+            let holder = k3sup_rs_executor::ports::holder(*address);
             Failure::new(ExitCode::Error, format!("cannot listen on {address}: {error}{holder}"))
         })?;
         listeners.push(listener);

@@ -12,9 +12,9 @@ use super::context::{Context, HEARTBEAT_INTERVAL};
 use super::host;
 use super::records::{NodeRecord, Settings, unix_now};
 use super::secrets;
-use crate::limits::PEER_PORT;
-use crate::secret::Secret;
-use crate::store::state::State;
+use k3sup_rs_core::limits::PEER_PORT;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::store::state::State;
 
 /// How long to wait before a write is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -14,12 +14,12 @@ use super::config::{AgentConfig, ServerConfig, Values};
 use super::identity::DataDir;
 use super::secrets;
 use super::server::Server;
-use crate::cluster::view::ClusterView;
-use crate::error::Failure;
-use crate::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
-use crate::raft::api::ConsensusError;
-use crate::secret::Secret;
-use crate::store::types::{Command, KeyRange, Put, RangeQuery};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
+use k3sup_rs_store::raft::api::ConsensusError;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::store::types::{Command, KeyRange, Put, RangeQuery};
 
 /// Generous: the tests run beside others on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -7,7 +7,7 @@ use rustls::ClientConfig;
 use std::sync::Arc;
 
 use super::http::{Connector, HttpError};
-use crate::pki::{PkiError, Token, TokenError, tls};
+use k3sup_rs_core::pki::{PkiError, Token, TokenError, tls};
 
 /// How long one request may take: K3s's 10 s.
 const TIMEOUT: Duration = Duration::from_secs(10);

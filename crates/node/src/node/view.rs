@@ -6,12 +6,12 @@ use super::context::Context;
 use super::host::version;
 use super::records::unix_now;
 use super::wire::MemberSelf;
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::cluster::view::{ClusterView, MemberView};
-use crate::pki::token::ca_hash;
-use crate::raft::api::RaftStatus;
-use crate::rpc::disk::Disk;
-use crate::store::types::{AlarmKind, MemberRecord};
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
+use k3sup_rs_core::pki::token::ca_hash;
+use k3sup_rs_store::raft::api::RaftStatus;
+use k3sup_rs_store::rpc::disk::Disk;
+use k3sup_rs_store::store::types::{AlarmKind, MemberRecord};
 
 /// Takes the view. Asks every other member's supervisor, all at once and for a short while.
 pub async fn cluster(context: &Context) -> ClusterView {

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::pki::KeyPairPem;
-use crate::pki::tree::Authorities;
-use crate::secret::Secret;
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_core::pki::KeyPairPem;
+use k3sup_rs_core::pki::tree::Authorities;
+use k3sup_rs_core::secret::Secret;
 
 use super::identity::{hex_number, hex_numbers};
 
@@ -125,11 +125,11 @@ impl From<&Authorities> for SentAuthorities {
 }
 
 impl TryFrom<SentAuthorities> for Authorities {
-    type Error = crate::pki::PkiError;
+    type Error = k3sup_rs_core::pki::PkiError;
 
     fn try_from(sent: SentAuthorities) -> Result<Self, Self::Error> {
         let authority = |pair: SentPair| {
-            crate::pki::Authority::from_pem(KeyPairPem {
+            k3sup_rs_core::pki::Authority::from_pem(KeyPairPem {
                 certificate: pair.certificate,
                 key: pair.key.0,
             })

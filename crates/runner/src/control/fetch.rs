@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::template::Request;
+use k3sup_rs_ansible::template::Request;
 
 /// Asks the server, on a thread of its own: a template is rendered in one go.
 pub(super) fn fetch(request: &Request) -> Result<Vec<u8>, String> {

@@ -13,9 +13,9 @@ use chrono::{DateTime, FixedOffset, Local};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json};
 
-use crate::secret::Secret;
-use crate::template::{Entry, Outside, Plugin, Request};
-use crate::vault::Vault;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::{Entry, Outside, Plugin, Request};
+use k3sup_rs_core::vault::Vault;
 use plugins::Plugins;
 
 /// Largest file that a template reads, in bytes.
@@ -176,7 +176,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::template::{Engine, Vars};
+    use k3sup_rs_ansible::template::{Engine, Vars};
 
     fn evaluate(directory: &Path, expression: &str) -> Result<Json, String> {
         let machine: Arc<dyn Outside> = Arc::new(ControlMachine::new(Vault::default(), directory));

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::template::Plugin;
+use k3sup_rs_ansible::template::Plugin;
 
 /// What the process runs.
 const PROGRAM: &str = include_str!("plugins.py");

@@ -21,12 +21,9 @@ use sha2::{Digest, Sha256};
 
 use super::context::Connector;
 use super::fleet::FleetHost;
-use crate::cluster::layout::{Layout, Role};
-use crate::protocol::{
-    Change, Done, Facts, FileContent, HostError, HostErrorKind, HttpAnswer, Observed, Output,
-    PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts,
-};
-use crate::remote::{RemoteError, Session};
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Change, Done, Facts, FileContent, HostError, HostErrorKind, HttpAnswer, Observed, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts};
+use k3sup_rs_ssh::{RemoteError, Session};
 
 pub(super) use node::Disk;
 
@@ -129,7 +126,7 @@ impl World {
 
     pub(super) fn layout(&self, name: &str) -> Layout {
         let role = self.hosts[name].role.expect("a role");
-        Layout::new(crate::cluster::layout::Distribution::Embedded, role, Some(&root(name)))
+        Layout::new(k3sup_rs_cluster::layout::Distribution::Embedded, role, Some(&root(name)))
     }
 
     /// What must be the same however the world came to be so.

@@ -5,16 +5,14 @@ use std::collections::BTreeMap;
 use sha2::{Digest, Sha256};
 
 use super::World;
-use crate::cluster::layout::Role;
-use crate::cluster::quorum::quorum;
-use crate::cluster::view::{ClusterView, DiskView, MemberView};
-use crate::protocol::{
-    DiskSpeed, HostError, HostErrorKind, Measure, Measured, Opened, Reached, Vitals,
-};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_cluster::view::{ClusterView, DiskView, MemberView};
+use k3sup_rs_cluster::protocol::{DiskSpeed, HostError, HostErrorKind, Measure, Measured, Opened, Reached, Vitals};
 
 /// What a node has in its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::run) enum Disk {
+pub(crate) enum Disk {
     Member { cluster: String, id: String },
     Agent,
 }
@@ -50,7 +48,7 @@ pub(super) fn measured(what: &Measure) -> Measured {
         Measure::Probe { .. } => Measured::Probe(Reached::Yes { rtt_us: 100 }),
         Measure::Certificates { .. } => Measured::Certificates(Vec::new()),
         Measure::Metrics(_) => Measured::Metrics(None),
-        Measure::Store(_) => Measured::Store(crate::protocol::StoreStatus::default()),
+        Measure::Store(_) => Measured::Store(k3sup_rs_cluster::protocol::StoreStatus::default()),
         Measure::K3sSnapshots(_) => Measured::Snapshots(None),
         Measure::NodeLog { .. } => Measured::Log(String::new()),
     }
@@ -144,7 +142,7 @@ impl World {
     }
 
     /// What the node would read when it starts.
-    pub(in crate::run) fn configured(&self, name: &str) -> String {
+    pub(crate) fn configured(&self, name: &str) -> String {
         let layout = self.layout(name);
         let unit = format!("{}/{}.service", layout.unit_dir, layout.service);
         let files = &self.hosts[name].files;

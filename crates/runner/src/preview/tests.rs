@@ -3,7 +3,7 @@
 
 use super::super::reach::fleet;
 use super::*;
-use crate::inventory::{ExtraVars, Inventory};
+use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
 
 const TOKEN: &str = "hunter22hunter22hunter22hunter22";
 

@@ -1,17 +1,15 @@
 //! What is asked of one host, and what its answers say. Pure.
 
 use super::Depth;
-use crate::cluster::checks::{HostSeen, PortSeen, SpaceSeen};
-use crate::cluster::layout::Role;
-use crate::cluster::rolling::skew::Version;
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::limits::{CLIENT_PORT, K3S_METRICS_PORT};
-use crate::modules::World;
-use crate::protocol::{
-    CommandSpec, Listener, Measure, Measured, MetricsSource, Observed, Read, ServiceFacts,
-};
-use crate::run::address::Place;
-use crate::run::host::HostRun;
+use k3sup_rs_cluster::checks::{HostSeen, PortSeen, SpaceSeen};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
+use k3sup_rs_ansible::modules::World;
+use k3sup_rs_cluster::protocol::{CommandSpec, Listener, Measure, Measured, MetricsSource, Observed, Read, ServiceFacts};
+use crate::address::Place;
+use crate::host::HostRun;
 
 /// What a server's store needs at first: two segments of the log, a snapshot and certificates.
 const STORE_BYTES_MIN: u64 = 128 * 1024 * 1024;
@@ -215,8 +213,8 @@ fn holder(found: &Listener) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::layout::{Distribution, Layout};
-    use crate::protocol::{PathFacts, PathKind};
+    use k3sup_rs_cluster::layout::{Distribution, Layout};
+    use k3sup_rs_cluster::protocol::{PathFacts, PathKind};
 
     fn place() -> Place {
         Place {

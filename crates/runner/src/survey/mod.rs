@@ -1,4 +1,4 @@
-//! Measures hosts for the checks of [`crate::cluster::checks`]: what is asked of whom, and what the
+//! Measures hosts for the checks of [`k3sup_rs_cluster::checks`]: what is asked of whom, and what the
 //! answers come to. Judges nothing.
 //!
 //! In three looks: what each host is and has (one round trip), then listeners on the hosts that are
@@ -15,14 +15,14 @@ use serde_json::Value as Json;
 use super::Run;
 use super::gather::lost;
 use super::host::HostRun;
-use crate::cluster::checks::counters;
-use crate::cluster::checks::{ClockSeen, HostSeen, Scene};
-use crate::cluster::layout::{Distribution, Role};
-use crate::cluster::safety::Rule;
-use crate::modules::World;
-use crate::node::config::etcd::differences;
-use crate::pki::token::Token;
-use crate::protocol::{Measure, Measured, Observed, Read};
+use k3sup_rs_cluster::checks::counters;
+use k3sup_rs_cluster::checks::{ClockSeen, HostSeen, Scene};
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_cluster::safety::Rule;
+use k3sup_rs_ansible::modules::World;
+use k3sup_rs_node::node::config::etcd::differences;
+use k3sup_rs_core::pki::token::Token;
+use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
 
 /// How closely a host is looked at.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -195,7 +195,7 @@ impl Run<'_> {
 
     /// What bootstrap-or-join has to say. That a host which is away may have data is left out: it is
     /// away, and that is said.
-    pub(super) fn safety(&mut self) -> Vec<crate::cluster::safety::SafetyFinding> {
+    pub(super) fn safety(&mut self) -> Vec<k3sup_rs_cluster::safety::SafetyFinding> {
         let mut findings = match self.cluster.decide(&self.hosts) {
             Err(findings) => findings,
             Ok(()) => {

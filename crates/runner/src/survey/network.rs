@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Depth, Looked};
-use crate::cluster::checks::{Need, ProbeSeen, Wiring};
-use crate::cluster::layout::Role;
-use crate::protocol::{DiskSpeed, Door, Measure, Measured, Observed, Opened, Reached, Read};
-use crate::run::Run;
+use k3sup_rs_cluster::checks::{Need, ProbeSeen, Wiring};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{DiskSpeed, Door, Measure, Measured, Observed, Opened, Reached, Read};
+use crate::Run;
 
 /// How long one port is tried, in milliseconds.
 const PROBE_TIMEOUT_MS: u64 = 2_000;

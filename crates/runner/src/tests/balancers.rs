@@ -1,8 +1,8 @@
 //! site.yml and reset.yml with load balancers.
 
 use super::*;
-use crate::protocol::Facts;
-use crate::run::fake::File;
+use k3sup_rs_cluster::protocol::Facts;
+use crate::fake::File;
 
 /// The text of a file of a host.
 fn text(stage: &Stage, host: &str, path: &str) -> String {
@@ -120,7 +120,7 @@ fn a_failed_switch_leaves_the_previous_balancer_running() {
             host.vars.set("loadbalancer", Var::Plain("haproxy".into()));
         }
         for is_broken in [true, false] {
-            let haproxy = crate::run::fake::Other { is_broken, ..Default::default() };
+            let haproxy = crate::fake::Other { is_broken, ..Default::default() };
             stage.world.lock().host("lb1").services.insert("haproxy".into(), haproxy);
             assert_eq!(stage.up().await.unwrap().failed.len(), usize::from(is_broken));
             let services = stage.world.lock().hosts["lb1"].services.clone();

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use super::option::{Options, Proxy};
 use super::tokens::Names;
 use super::{SshConfig, resolve};
-use crate::remote::hostkey::{HostKeyMode, HostKeys};
-use crate::remote::target::{Agent, SSH_PORT, SshTarget};
+use crate::hostkey::{HostKeyMode, HostKeys};
+use crate::target::{Agent, SSH_PORT, SshTarget};
 
 /// Jump hosts in a row.
 const HOPS_MAX: usize = 8;

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::remote::hostkey::HostKeyMode;
-use crate::remote::target::Family;
+use crate::hostkey::HostKeyMode;
+use crate::target::Family;
 
 /// What is said about one host. As in OpenSSH the first word counts; only files of keys and certificates add up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

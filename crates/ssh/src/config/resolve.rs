@@ -3,7 +3,7 @@
 use super::option::Options;
 use super::read::{Line, Says};
 use super::tokens::{Me, expand};
-use crate::remote::wildcard;
+use crate::wildcard;
 
 /// What is said about the host asked for as `asked`, beyond what is `given`.
 pub(super) fn resolve(

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use super::destination::Hop;
 use super::*;
-use crate::remote::hostkey::HostKeyMode;
-use crate::remote::target::{Agent, Family, SshTarget};
+use crate::hostkey::HostKeyMode;
+use crate::target::{Agent, Family, SshTarget};
 
 fn me(home: &Path) -> Me {
     Me { machine: "here.lan".to_owned(), ..Me::now() }.at(home)

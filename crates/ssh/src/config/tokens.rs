@@ -21,7 +21,7 @@ impl Me {
         let uid = rustix::process::getuid().as_raw();
         let home = etcetera::home_dir().unwrap_or_else(|_| PathBuf::from("/nonexistent"));
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Self { home, user: crate::host::user_name(uid), uid, machine }
+        Self { home, user: k3sup_rs_executor::user_name(uid), uid, machine }
     }
 }
 

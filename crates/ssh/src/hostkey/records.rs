@@ -8,7 +8,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use russh::keys::PublicKey;
 use sha1::Sha1;
 
-use crate::remote::wildcard;
+use crate::wildcard;
 
 /// The standard port: names on it are written without it.
 const STANDARD_PORT: u16 = 22;

@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::remote::target::{Become, Method};
+use crate::target::{Become, Method};
 
 /// Runs a command line as a login shell would, with `home` as the home directory.
 fn run(shell: &str, line: &str, home: &Path, input: &[u8]) -> Output {
@@ -89,7 +89,7 @@ fn who_is_that_user_already_needs_no_sudo() {
     let line = take(&sha256(), "n", "raw");
     run("/bin/sh", &line, home.path(), PROGRAM);
     let start = Start::new(Some(sha256()));
-    let own = crate::host::user_name(rustix::process::geteuid().as_raw());
+    let own = k3sup_rs_executor::user_name(rustix::process::geteuid().as_raw());
     let never = Some("never used".into());
     for escalation in [
         Become::new(own.as_str()),

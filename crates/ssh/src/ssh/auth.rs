@@ -13,9 +13,9 @@ use super::keys::KeyRing;
 use super::offers::{Holder, Known, Offer, Shown, order};
 use super::public;
 use super::signer::Signer;
-use crate::remote::RemoteError;
-use crate::remote::target::{Agent, SshTarget};
-use crate::secret::Secret;
+use crate::RemoteError;
+use crate::target::{Agent, SshTarget};
+use k3sup_rs_core::secret::Secret;
 
 /// Keys that are offered at most when there is a password to try after them: one less than OpenSSH's
 /// `MaxAuthTries`. Without one it is for the server to say when it is enough.

@@ -11,9 +11,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
 use super::client::Client;
-use crate::remote::RemoteError;
-use crate::remote::pipe::{Pipe, Said};
-use crate::remote::shell::Distance;
+use crate::RemoteError;
+use crate::pipe::{Pipe, Said};
+use crate::shell::Distance;
 
 /// Messages of a channel that wait for their reader.
 const QUEUE_LENGTH: usize = 64;
@@ -41,12 +41,12 @@ const STANDARD_ERROR: u32 = 1;
 
 /// A connection on which commands can be run. Closed when it and all its pipes are dropped.
 #[derive(Clone)]
-pub(in crate::remote) struct Connection {
+pub(crate) struct Connection {
     pub(super) handle: Arc<Handle<Client>>,
     /// Where it leads to.
     pub(super) peer: String,
     /// How far the host is.
-    pub(in crate::remote) distance: Distance,
+    pub(crate) distance: Distance,
     /// The jump host that it leads through, kept open.
     pub(super) _via: Option<Box<Connection>>,
 }
@@ -54,7 +54,7 @@ pub(in crate::remote) struct Connection {
 impl Connection {
     /// Runs a command line in the login shell on a channel of its own, on a terminal if so. Does not
     /// wait for it to start.
-    pub(in crate::remote) async fn run(
+    pub(crate) async fn run(
         &self,
         command: &str,
         terminal: bool,

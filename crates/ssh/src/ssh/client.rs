@@ -14,9 +14,9 @@ use super::auth;
 use super::channel::Connection;
 use super::dial::{self, Way, unreachable};
 use super::greeting::{Greeting, Heard};
-use crate::remote::RemoteError;
-use crate::remote::hostkey::{Accepted, HostKeys};
-use crate::remote::target::{ConnectOptions, Progress, ProgressFn, SSH_PORT, SshTarget};
+use crate::RemoteError;
+use crate::hostkey::{Accepted, HostKeys};
+use crate::target::{ConnectOptions, Progress, ProgressFn, SSH_PORT, SshTarget};
 
 /// After this long without a word from the server it is asked for one…
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);

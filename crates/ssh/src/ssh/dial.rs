@@ -8,9 +8,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::channel::Connection;
-use crate::remote::RemoteError;
-use crate::remote::shell::Distance;
-use crate::remote::target::{ConnectOptions, Family, ProgressFn, SshTarget};
+use crate::RemoteError;
+use crate::shell::Distance;
+use crate::target::{ConnectOptions, Family, ProgressFn, SshTarget};
 
 /// A stream of bytes in both directions.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}

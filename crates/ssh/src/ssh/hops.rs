@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 use super::channel::Connection;
 use super::client;
-use crate::remote::RemoteError;
-use crate::remote::target::{ConnectOptions, Progress, ProgressFn, SshTarget};
+use crate::RemoteError;
+use crate::target::{ConnectOptions, Progress, ProgressFn, SshTarget};
 
 /// The jump hosts of a run.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use super::public::with_suffix;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// File names that OpenSSH tries (`IdentityFile` of `ssh_config(5)`). Only an agent can use the hardware-backed
 /// ones here.

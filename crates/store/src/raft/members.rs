@@ -18,7 +18,7 @@ use super::net::wire::Lane;
 use super::shared::Shared;
 use super::status::{fresh, shows};
 use super::types::MemberNode;
-use crate::cluster::quorum::quorum;
+use k3sup_rs_core::quorum::quorum;
 use crate::store::types::{Command, MemberId, MemberRecord};
 
 /// Pause before a change is tried again while another one is under way.

@@ -18,7 +18,7 @@ use super::machine::Beside;
 use super::snapfile;
 use super::snapshot::{SnapshotStore, name};
 use super::types::{MemberNode, Membership, Payload, StoredMembership, Vote};
-use crate::cluster::restore::LogEnd;
+use k3sup_rs_cluster::restore::LogEnd;
 use crate::store::codec;
 use crate::store::snapshot::SnapshotReader;
 use crate::store::state::State;
@@ -189,8 +189,8 @@ pub fn write(
     state.advance(index, term, Some(beside.encode()?));
 
     let snap = dir.join("snap");
-    crate::pki::files::private_directory(dir)?;
-    crate::pki::files::private_directory(&snap)?;
+    k3sup_rs_core::pki::files::private_directory(dir)?;
+    k3sup_rs_core::pki::files::private_directory(&snap)?;
     let path = snap.join(name(Some(entry::log_id(term, index))));
     let info = snapfile::write(&path, cluster, state.export())?;
     // A log without entries whose vote is of the snapshot's term: elections go on from there.

@@ -63,9 +63,9 @@ pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     let mut checker = Checker::wanting(wanted);
     while let Some(record) = reader.next_record()? {
         let (key, value) = decode(record)?;
-        checker.add(&key, &value).map_err(|error| invalid(crate::error::chain(&error)))?;
+        checker.add(&key, &value).map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
     }
-    let checked = checker.finish().map_err(|error| invalid(crate::error::chain(&error)))?;
+    let checked = checker.finish().map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
     let info = reader.info().clone();
     if checked.revision != info.header.revision {
         let (says, holds) = (info.header.revision, checked.revision);

@@ -19,7 +19,7 @@ use super::config::{Observer, observed};
 use super::entry::log_id;
 use super::snapfile;
 use super::types::{LogId, SnapshotMeta, TypeConfig};
-use crate::store::fs::create_private_dir;
+use k3sup_rs_core::fs::create_private_dir;
 use crate::store::snapshot::{SnapshotReader, verify_file};
 use crate::store::state::State;
 use crate::store::types::ClusterId;

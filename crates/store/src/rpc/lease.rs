@@ -10,7 +10,7 @@ use super::errors::ApiError;
 use super::member::{Member, On, needs_leader};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
-use crate::limits::LEASE_TTL_SECONDS_MAX;
+use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 use crate::store::types::{Caller, Command, LeaseId, Reply};
 
 /// How often another number is drawn when the drawn one is taken. One in 2^63 is.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::limits::{GRPC_OVERHEAD_BYTES, REQUEST_BYTES_MAX, TXN_OPS_MAX};
+use k3sup_rs_core::limits::{GRPC_OVERHEAD_BYTES, REQUEST_BYTES_MAX, TXN_OPS_MAX};
 
 /// Largest `--max-request-bytes` that is served: a quarter of the longest record of the log and of
 /// the longest frame between members ([`crate::store::wal::PAYLOAD_BYTES_MAX`]).

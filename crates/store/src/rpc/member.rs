@@ -15,7 +15,7 @@ use super::gateway::Access;
 use super::limits::Limits;
 use super::metrics::{Metrics, Rpc};
 use super::pb::etcdserverpb::ResponseHeader;
-use crate::limits::QUOTA_BYTES_DEFAULT;
+use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
 use crate::store::state::{Size, State};
 use crate::store::types::{AlarmKind, ClusterId, Command, MemberId, Reply, Revision};

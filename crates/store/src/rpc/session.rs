@@ -17,7 +17,7 @@ use tower::{Service, ServiceExt as _};
 use super::errors::ApiError;
 use super::pb::etcdserverpb::AuthenticateRequest;
 use super::pb::etcdserverpb::auth_client::AuthClient;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

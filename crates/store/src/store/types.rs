@@ -16,7 +16,7 @@ pub type Revision = i64;
 /// A lease's number; 0 means none.
 pub type LeaseId = i64;
 
-pub use crate::cluster::MemberId;
+pub use k3sup_rs_cluster::MemberId;
 
 /// A cluster's number. Never 0.
 pub type ClusterId = u64;
@@ -402,7 +402,7 @@ pub enum StoreError {
     /// The number is taken.
     #[error("lease already exists")]
     LeaseExists,
-    /// The TTL is over [`crate::limits::LEASE_TTL_SECONDS_MAX`].
+    /// The TTL is over [`k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX`].
     #[error("too large lease TTL")]
     LeaseTtlTooLarge,
     /// The NOSPACE alarm stands.

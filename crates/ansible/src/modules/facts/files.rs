@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 use serde_json::{Map, Value as Json, json};
 
 use super::{distribution, line, major, plain_text, word};
-use crate::protocol::Facts;
+use k3sup_rs_cluster::protocol::Facts;
 
 type Files = BTreeMap<String, String>;
 

@@ -5,7 +5,7 @@ use minijinja::value::Value;
 use minijinja::{Environment, Error};
 
 use super::{add_filter, invalid, text_of};
-use crate::cluster::snapshots::schedule::Schedule;
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
 
 /// So many times are looked at: a week of minutes and a little more.
 const TIMES: usize = 11_000;

@@ -9,7 +9,8 @@ use serde_json::Value as Json;
 use super::{Args, add_filter, invalid, text_of};
 use crate::template::json::{from_json, to_json};
 use crate::template::python;
-use crate::yaml::{self, Looks};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::Looks;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "b64encode", |value, args| {

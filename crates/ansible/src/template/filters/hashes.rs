@@ -7,9 +7,9 @@ use sha1::{Digest, Sha1};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use super::{Args, add_filter, invalid, text_of};
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 use crate::template::scope::{current, outside};
-use crate::vault;
+use k3sup_rs_core::vault;
 
 /// What names of Ansible's `to_uuid` belong to, if nothing else is said.
 const NAMESPACE: &str = "361E6D51-FAEC-444A-9079-341386DA8E2E";

@@ -8,9 +8,9 @@ use serde_json::{Map, Value as Json};
 
 use super::super::json::{from_json, to_json};
 use super::{add_filter, invalid, items_of, text_of};
-use crate::cluster::k3s::installed;
-use crate::cluster::rolling::skew::{Version, store_refusal};
-use crate::version::of_k3s;
+use k3sup_rs_cluster::k3s::installed;
+use k3sup_rs_cluster::rolling::skew::{Version, store_refusal};
+use k3sup_rs_core::version::of_k3s;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "k3s_settings", |arguments, _| of_arguments(arguments));

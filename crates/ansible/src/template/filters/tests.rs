@@ -10,7 +10,7 @@ use super::{Args, add_test, invalid, is_yes, items_of, text_of};
 use crate::template::outside::Entry;
 use crate::template::scope::outside;
 use crate::template::version::{compare_loose, compare_python, compare_semantic};
-use crate::vault;
+use k3sup_rs_core::vault;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     for name in ["version", "version_compare"] {

@@ -14,7 +14,7 @@ use crate::template::header::Syntax;
 use crate::template::json::to_json;
 use crate::template::scope::Scope;
 use crate::template::vars::Var;
-use crate::vault;
+use k3sup_rs_core::vault;
 
 /// Directories in which files are looked for, the nearest first.
 pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {

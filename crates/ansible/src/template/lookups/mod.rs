@@ -148,7 +148,7 @@ fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     let of_project = outside.filter(|outside| outside.has_plugin(Plugin::Lookup, name));
     let Some(plugin) = of_project else {
         let known: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
-        return Err(invalid(match crate::yaml::did_you_mean(short, known.iter().copied()) {
+        return Err(invalid(match k3sup_rs_core::yaml::did_you_mean(short, known.iter().copied()) {
             Some(near) => format!("there is no lookup `{name}`; did you mean `{near}`?"),
             None => format!("there is no lookup `{name}`; there are {}", known.join(", ")),
         }));

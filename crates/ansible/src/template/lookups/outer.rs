@@ -8,7 +8,7 @@ use minijinja::value::Value;
 use super::files::base;
 use super::{Args, Call, invalid, items_of, outside};
 use crate::pattern::{Flags, Pattern};
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 use crate::template::filters::{crypt, expand_home, join, normal, pairs_of, random_text, text_of};
 use crate::template::outside::Request;
 

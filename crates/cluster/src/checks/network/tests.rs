@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::checks::Severity;
+use crate::checks::Severity;
 
 fn probe(to: &str, port: u16, udp: bool, reached: Reached) -> ProbeSeen {
     ProbeSeen { to: to.to_owned(), address: "10.0.0.9".to_owned(), port, udp, reached }

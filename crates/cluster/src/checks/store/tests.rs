@@ -1,7 +1,7 @@
 use super::*;
-use crate::cluster::checks::counters::Counters;
-use crate::cluster::layout::Role;
-use crate::cluster::view::{DiskView, NodeView};
+use crate::checks::counters::Counters;
+use crate::layout::Role;
+use crate::view::{DiskView, NodeView};
 use crate::protocol::ServiceFacts;
 
 const NOW: u64 = 1_800_000_000;

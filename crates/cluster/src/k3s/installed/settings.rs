@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
-use super::super::flags::unknown_setting_warning;
+use k3sup_rs_k3s::flags::unknown_setting_warning;
 use super::command::{Command, Flag};
-use crate::yaml;
+use k3sup_rs_core::yaml;
 
 /// What each setting is: several texts for a list, else one.
 pub type Settings = BTreeMap<String, Vec<String>>;

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use super::s3::S3Settings;
-use crate::cluster::k3s::installed::Installed;
-use crate::cluster::layout::K3sNode;
-use crate::limits::SUPERVISOR_PORT;
+use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_core::limits::SUPERVISOR_PORT;
 
 /// Settings that must not appear in a command line, and the variables that K3s reads them from.
 const SECRET_VARIABLES: [(&str, &str); 2] =
@@ -111,7 +111,7 @@ fn supervisor_url(installed: &Installed) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 
     const HELP_1_21: &str = "OPTIONS:\n   --data-dir value, -d value  a\n   --s3  b\n   \
         --s3-bucket value  c\n   --s3-secret-key value  d [$AWS_SECRET_ACCESS_KEY]\n   \

@@ -10,13 +10,13 @@ use std::path::Path;
 use regex::Regex;
 
 use super::settings::effective;
-use crate::cluster::k3s::diagnose::telling_lines;
-use crate::cluster::k3s::installed::Installed;
-use crate::cluster::layout::K3sNode;
-use crate::host::commands;
-use crate::host::serve::blocking;
-use crate::protocol::error::HostResult;
-use crate::protocol::{CommandSpec, HostError, SavedSnapshot};
+use k3sup_rs_cluster::k3s::diagnose::telling_lines;
+use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_executor::commands;
+use k3sup_rs_executor::serve::blocking;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, SavedSnapshot};
 use command::{Invocation, SupportedFlags};
 use s3::S3Settings;
 pub(crate) use standing::standing;
@@ -27,7 +27,7 @@ const TIMEOUT_MS: u64 = 900_000;
 /// How many of the last lines of a failed call are reported.
 const ERROR_LINES: usize = 2;
 
-/// Makes [`crate::protocol::Change::SaveK3sSnapshot`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::SaveK3sSnapshot`].
 pub(crate) async fn save(
     lab_root: Option<&Path>,
     node: &K3sNode,
@@ -51,7 +51,7 @@ pub(crate) async fn save(
     Ok(SavedSnapshot { s3_error, ..saved })
 }
 
-/// Makes [`crate::protocol::Change::DeleteK3sSnapshot`].
+/// Makes [`k3sup_rs_cluster::protocol::Change::DeleteK3sSnapshot`].
 pub(crate) async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> HostResult<()> {
     let command = Subcommand::probe(lab_root, node, "delete").await?;
     let (succeeded, log) = command.run(name, None).await?;

@@ -6,15 +6,15 @@ use std::time::{Duration, UNIX_EPOCH};
 use chrono::{DateTime, Local};
 
 use super::s3::S3Settings;
-use crate::cluster::k3s::installed::Installed;
-use crate::cluster::layout::K3sNode;
-use crate::cluster::snapshots::schedule::Schedule;
-use crate::cluster::snapshots::{SnapshotName, SnapshotStanding};
-use crate::error::chain;
-use crate::node::config::S3Config;
-use crate::node::snapshots::s3::Bucket;
-use crate::protocol::HostError;
-use crate::protocol::error::HostResult;
+use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotStanding};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// K3s's default for `etcd-snapshot-schedule-cron` (`pkg/cli/cmds/server.go`).
 const DEFAULT_SCHEDULE: &str = "0 */12 * * *";
@@ -25,7 +25,7 @@ const GRACE_S: u64 = 600;
 /// How long listing the bucket may take. Somebody is waiting for `status`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// To [`crate::protocol::Measure::K3sSnapshots`].
+/// To [`k3sup_rs_cluster::protocol::Measure::K3sSnapshots`].
 pub(crate) async fn standing(
     lab_root: Option<&Path>,
     node: &K3sNode,
@@ -38,7 +38,7 @@ pub(crate) async fn standing(
     let joined_s = joined.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let installed = super::settings(lab_root, node).await?;
     let newest = newest_local(&super::directory(node, &installed))?;
-    let now_s = crate::host::files::unix_ms() / 1000;
+    let now_s = k3sup_rs_executor::files::unix_ms() / 1000;
     let mut standing = local_standing(&installed, newest.as_ref(), joined_s, now_s);
     standing.node.clone_from(&node.name);
     if let Some(s3) = S3Settings::of(&installed) {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::node::client::LOCAL_TOKEN_FILE;
 use crate::node::identity::DataDir;
-use crate::pki::inspect::Facts;
-use crate::pki::{KeyPairPem, files, token};
-use crate::secret::Secret;
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::{KeyPairPem, files, token};
+use k3sup_rs_core::secret::Secret;
 
 const CA: &str = "server-ca.crt";
 const CERTIFICATE: &str = "client.crt";

@@ -19,10 +19,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use crate::cluster::view::{CertificateView, ClusterView};
-use crate::error::{ExitCode, Failure};
-use crate::pki::token::{ca_hash, split};
-use crate::secret::Secret;
+use k3sup_rs_cluster::view::{CertificateView, ClusterView};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::token::{ca_hash, split};
+use k3sup_rs_core::secret::Secret;
 
 /// How long a connection may live.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);

@@ -20,9 +20,9 @@ use super::context::HEARTBEAT_INTERVAL;
 use super::host;
 use super::http::{Answer, Connector, HttpError};
 use super::wire::Servers;
-use crate::error::{ExitCode, Failure, chain};
-use crate::limits::{AGENT_HEALTH_PORT, CLIENT_PORT, SUPERVISOR_PORT};
-use crate::pki::{KeyPairPem, tls};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, CLIENT_PORT, SUPERVISOR_PORT};
+use k3sup_rs_core::pki::{KeyPairPem, tls};
 use files::AgentFiles;
 
 pub use files::is_registered;

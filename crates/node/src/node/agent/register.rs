@@ -6,19 +6,19 @@ use http::HeaderValue;
 
 use super::files::AgentFiles;
 use super::{RETRY_INTERVAL, broken};
-use crate::error::{ExitCode, Failure};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::node::config::{AgentConfig, ServerUrl};
 use crate::node::host;
 use crate::node::http::{Answer, Connector, HttpError, basic};
 use crate::node::records::unix_now;
 use crate::node::trust::{self, TrustError};
 use crate::node::wire::{PROTOCOL, RegisterAnswer, RegisterRequest, Sent, Servers};
-use crate::pki::authority::{fresh_key, public_key};
-use crate::pki::inspect::Facts;
-use crate::pki::token::{AGENT_USER, SERVER_USER};
-use crate::pki::tree::RENEW_DAYS;
-use crate::pki::{KeyPairPem, PkiError, Token, TokenError, tls};
-use crate::secret::Secret;
+use k3sup_rs_core::pki::authority::{fresh_key, public_key};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
+use k3sup_rs_core::pki::tree::RENEW_DAYS;
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, Token, TokenError, tls};
+use k3sup_rs_core::secret::Secret;
 
 /// How long one server may take: it hashes and writes.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster::snapshots::schedule::duration;
-use crate::limits::QUOTA_BYTES_DEFAULT;
-use crate::rpc::Limits;
+use k3sup_rs_cluster::snapshots::schedule::duration;
+use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
+use k3sup_rs_store::rpc::Limits;
 
 /// Longest election time-out: etcd's (`server/embed/config.go`, `maxElectionMs`).
 const ELECTION_MS_MAX: u64 = 50_000;

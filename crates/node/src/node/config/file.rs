@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::schema::{Command, FLAGS, Flag, K3S_ONLY, Kind, refusal};
 use super::source::{Given, Origin, Values};
-use crate::yaml::{self, Entry, Finding, Mark, Node, Value, did_you_mean};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
 
 /// Reads `path` and `path.d/*.yaml`. Without `required` a file that is not there is no values;
 /// with it, file or drop-ins must exist.

@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use crate::cluster::layout::{Distribution, Layout, Role};
-use crate::error::{ExitCode, Failure};
-use crate::secret::Secret;
-use crate::yaml;
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml;
 
 pub use etcd::EtcdArgs;
 pub use parse::ServerUrl;
@@ -217,7 +217,7 @@ impl ServerConfig {
         let node = reader.node();
         let bind_address = reader.address("bind-address");
         let advertise_address = reader.address("advertise-address");
-        let https_listen_port = reader.port("https-listen-port", crate::limits::SUPERVISOR_PORT);
+        let https_listen_port = reader.port("https-listen-port", k3sup_rs_core::limits::SUPERVISOR_PORT);
         let bundle = config_file.parent().unwrap_or(Path::new("/")).join("k3sup.yaml");
         let config = Self {
             cluster_init: reader.switch("cluster-init"),
@@ -259,7 +259,7 @@ impl AgentConfig {
         let bind_address = reader.address("bind-address");
         let config = Self {
             bind_address: bind_address.unwrap_or(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST)),
-            lb_server_port: reader.port("lb-server-port", crate::limits::AGENT_LB_PORT),
+            lb_server_port: reader.port("lb-server-port", k3sup_rs_core::limits::AGENT_LB_PORT),
             node,
         };
         reader.finish(config)

@@ -9,8 +9,8 @@ use super::etcd::EtcdArgs;
 use super::schema::FLAGS;
 use super::source::{Given, Values, split};
 use super::{ConfigError, NodeConfig};
-use crate::cluster::layout::{Distribution, Layout, Role};
-use crate::secret::Secret;
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_core::secret::Secret;
 
 /// What a taint may do to pods.
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];

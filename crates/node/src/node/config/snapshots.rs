@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::parse::Reader;
-use crate::cluster::snapshots::check_base;
-use crate::cluster::snapshots::endpoint::is_plain_http;
-use crate::cluster::snapshots::schedule::{Schedule, duration};
+use k3sup_rs_cluster::snapshots::check_base;
+use k3sup_rs_cluster::snapshots::endpoint::is_plain_http;
+use k3sup_rs_cluster::snapshots::schedule::{Schedule, duration};
 use crate::node::wire::Sent;
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// When snapshots are taken: K3s's default.
 const SCHEDULE_DEFAULT: &str = "0 */12 * * *";

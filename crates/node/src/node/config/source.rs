@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::schema::{Command, FLAGS, Flag, Kind};
-use crate::secret::Secret;
-use crate::yaml::Mark;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml::Mark;
 
 /// Where a value was given.
 #[derive(Clone, Debug, PartialEq, Eq)]

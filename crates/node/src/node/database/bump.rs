@@ -11,8 +11,8 @@ use std::io::BufWriter;
 use std::os::unix::fs::FileExt as _;
 
 use super::{DatabaseError, HashCheck, body, hash, schema};
-use crate::store::bolt::{Database, Writer};
-use crate::store::types::Revision;
+use k3sup_rs_store::store::bolt::{Database, Writer};
+use k3sup_rs_store::store::types::Revision;
 
 /// Copies the snapshot `from` into the empty file `to`, with a revision of at least `minimum` that is marked as
 /// compacted, and appends the hash of the copy. Keys, values and their own revisions do not change. Returns the new

@@ -20,15 +20,15 @@ use std::os::unix::fs::FileExt as _;
 
 use sha2::{Digest as _, Sha256};
 
-pub use crate::store::bolt::looks_like_one;
+pub use k3sup_rs_store::store::bolt::looks_like_one;
 pub use bump::bump_revision;
 pub(crate) use read::load;
 pub use status::{Status, status};
 pub(crate) use tell::tell;
 pub(crate) use write::write;
 
-use crate::store::bolt::BoltError;
-use crate::store::state::ImportError;
+use k3sup_rs_store::store::bolt::BoltError;
+use k3sup_rs_store::store::state::ImportError;
 
 /// etcd appends a SHA-256 to its snapshots, whose databases are multiples of this
 /// (etcd `etcdutl/snapshot/v3_snapshot.go`).

@@ -7,16 +7,16 @@ use bytes::Bytes;
 
 use super::schema::{self, LeaseRecord, RoleRecord, UserRecord};
 use super::{DatabaseError, HashCheck, body};
-use crate::limits::LEASE_TTL_SECONDS_MAX;
-use crate::raft::reset::Loaded;
-use crate::rpc::convert;
-use crate::rpc::pb::{etcdserverpb, mvccpb};
-use crate::store::auth::{Auth, User};
-use crate::store::bolt::Database;
-use crate::store::lease::Lease;
-use crate::store::mvcc::Numbers;
-use crate::store::state::{Applied, Assembly, Header, Piece};
-use crate::store::types::{ClusterId, MemberRecord, Revision};
+use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
+use k3sup_rs_store::raft::reset::Loaded;
+use k3sup_rs_store::rpc::convert;
+use k3sup_rs_store::rpc::pb::{etcdserverpb, mvccpb};
+use k3sup_rs_store::store::auth::{Auth, User};
+use k3sup_rs_store::store::bolt::Database;
+use k3sup_rs_store::store::lease::Lease;
+use k3sup_rs_store::store::mvcc::Numbers;
+use k3sup_rs_store::store::state::{Applied, Assembly, Header, Piece};
+use k3sup_rs_store::store::types::{ClusterId, MemberRecord, Revision};
 
 /// Room is left for terms and log entries to come.
 const NUMBER_MAX: u64 = u64::MAX / 2;

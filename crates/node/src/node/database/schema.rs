@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 
-use crate::rpc::convert;
-use crate::rpc::pb::{authpb, mvccpb};
-use crate::store::mvcc::Version;
-use crate::store::types::{MemberId, Revision};
+use k3sup_rs_store::rpc::convert;
+use k3sup_rs_store::rpc::pb::{authpb, mvccpb};
+use k3sup_rs_store::store::mvcc::Version;
+use k3sup_rs_store::store::types::{MemberId, Revision};
 
 /// A revision each, with the pair that was put in it.
 pub(super) const KEY: &str = "key";

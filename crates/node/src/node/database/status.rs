@@ -4,8 +4,8 @@
 use std::fs::File;
 
 use super::{Body, DatabaseError, schema};
-use crate::store::bolt::{BoltError, Database};
-use crate::store::types::Revision;
+use k3sup_rs_store::store::bolt::{BoltError, Database};
+use k3sup_rs_store::store::types::Revision;
 
 /// A database in four numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{Body, DatabaseError, schema};
-use crate::cluster::rolling::skew::Version;
-use crate::rpc::pb::mvccpb;
-use crate::store::bolt::{BoltError, Bucket, Database};
-use crate::store::types::{ClusterId, Revision};
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_store::rpc::pb::mvccpb;
+use k3sup_rs_store::store::bolt::{BoltError, Bucket, Database};
+use k3sup_rs_store::store::types::{ClusterId, Revision};
 
 /// What a database tells of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,7 +99,7 @@ fn read_keys(
     told.bootstrap = named.map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect();
     told.bootstrap.sort();
     // Agents are never newer than servers.
-    let versions = nodes.values().filter_map(|node| crate::version::of_k3s(node));
+    let versions = nodes.values().filter_map(|node| k3sup_rs_core::version::of_k3s(node));
     told.k3s = versions.max_by_key(|version| Version::parse(version));
     Ok(())
 }

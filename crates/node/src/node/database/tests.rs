@@ -9,15 +9,13 @@ use proptest::prelude::*;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::store::auth::{Access, AuthChange, Permission};
-use crate::store::state::State;
-use crate::store::types::{
-    AlarmKind, Command, DeleteRange, KeyRange, MemberRecord, Put, RangeQuery, Txn, TxnOp,
-};
+use k3sup_rs_store::store::auth::{Access, AuthChange, Permission};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{AlarmKind, Command, DeleteRange, KeyRange, MemberRecord, Put, RangeQuery, Txn, TxnOp};
 
 const CLUSTER: u64 = 0xC1_u64;
 
-fn load(file: &File) -> Result<crate::raft::reset::Loaded, DatabaseError> {
+fn load(file: &File) -> Result<k3sup_rs_store::raft::reset::Loaded, DatabaseError> {
     super::load(file, HashCheck::IfThere)
 }
 
@@ -221,7 +219,7 @@ fn it_is_told_what_is_in_it() {
 
 #[test]
 fn what_etcd_would_not_write_is_refused() {
-    use crate::store::bolt::Writer;
+    use k3sup_rs_store::store::bolt::Writer;
     let with = |bucket: &str, key: &[u8], value: &[u8]| {
         let mut out = Writer::new(tempfile::tempfile().unwrap()).unwrap();
         let mut buckets = [schema::KEY, schema::LEASE, schema::META, schema::ROLES];
@@ -255,7 +253,7 @@ fn what_etcd_would_not_write_is_refused() {
 
 #[test]
 fn a_revision_without_a_pair_counts() {
-    use crate::store::bolt::Writer;
+    use k3sup_rs_store::store::bolt::Writer;
     let mut out = Writer::new(tempfile::tempfile().unwrap()).unwrap();
     out.bucket(schema::KEY).unwrap();
     out.put(&schema::revision_key(900, 0, false), b"").unwrap();

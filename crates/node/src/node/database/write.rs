@@ -8,13 +8,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use prost::Message as _;
 
 use super::schema::{self, ConfState, LeaseRecord, MemberJson, RoleRecord, UserRecord};
-use crate::raft::snapfile::{Standing, standing};
-use crate::rpc::convert;
-use crate::rpc::pb::authpb::UserAddOptions;
-use crate::store::auth::User;
-use crate::store::bolt::Writer;
-use crate::store::state::Dump;
-use crate::store::types::{ClusterId, MemberId, Revision};
+use k3sup_rs_store::raft::snapfile::{Standing, standing};
+use k3sup_rs_store::rpc::convert;
+use k3sup_rs_store::rpc::pb::authpb::UserAddOptions;
+use k3sup_rs_store::store::auth::User;
+use k3sup_rs_store::store::bolt::Writer;
+use k3sup_rs_store::store::state::Dump;
+use k3sup_rs_store::store::types::{ClusterId, MemberId, Revision};
 
 /// How much is written at once.
 const BUFFER_BYTES: usize = 256 * 1024;

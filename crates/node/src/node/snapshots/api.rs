@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::keeper::{KeepError, Keeper, Outcome, Wish};
-use crate::cluster::snapshots::SnapshotView;
+use k3sup_rs_cluster::snapshots::SnapshotView;
 use crate::node::config::S3Config;
-use crate::raft::api::RaftStatus;
+use k3sup_rs_store::raft::api::RaftStatus;
 
 /// A request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -15,11 +15,11 @@ use age::{Decryptor, Encryptor, scrypt, x25519};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::cluster::layout::Distribution;
-use crate::cluster::snapshots::SnapshotView;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::snapshots::SnapshotView;
 use crate::node::wire::Sent;
-use crate::secret::Secret;
-use crate::store::fs::{create_private_file, parent, sync_dir};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 
 /// First bytes of a bundle's content.
 const MAGIC: [u8; 8] = *b"k3supBDL";

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::keeper::Keeper;
 use super::s3::{Bucket, S3Error};
-use crate::cluster::snapshots::{SnapshotName, SnapshotView};
-use crate::error::chain;
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_core::error::chain;
 
 impl Keeper {
     /// Copies a snapshot that was just taken. `is_own` is whether the bucket is this server's own, where all of its

@@ -14,11 +14,11 @@ use zip::ZipArchive;
 
 use super::super::database::{self, HashCheck};
 use super::super::records::{SETTINGS, Settings, unix_now};
-use crate::cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView};
-use crate::error::chain;
-use crate::raft::snapfile;
-use crate::store::fs::parent;
-use crate::store::snapshot::{SnapshotHeader, SnapshotReader, peek};
+use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_store::raft::snapfile;
+use k3sup_rs_core::fs::parent;
+use k3sup_rs_store::store::snapshot::{SnapshotHeader, SnapshotReader, peek};
 
 /// What a zip archive begins with.
 const ZIP_MAGIC: [u8; 4] = *b"PK\x03\x04";

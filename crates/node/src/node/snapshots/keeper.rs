@@ -16,17 +16,15 @@ use super::inspect::glance;
 use super::noted;
 use super::s3::{Bucket, S3Error};
 use super::take::Job;
-use crate::cluster::snapshots::{
-    SnapshotName, SnapshotStanding, SnapshotView, check_base, check_file_name, expired,
-};
-use crate::error::chain;
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotStanding, SnapshotView, check_base, check_file_name, expired};
+use k3sup_rs_core::error::chain;
 use crate::node::config::{S3Config, SnapshotConfig};
 use crate::node::identity::DataDir;
 use crate::node::records::unix_now;
-use crate::raft::api::RaftStatus;
-use crate::store::fs::{create_private_dir, parent, remove_file, sync_dir};
-use crate::store::state::State;
-use crate::store::types::ClusterId;
+use k3sup_rs_store::raft::api::RaftStatus;
+use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::ClusterId;
 
 /// Why a snapshot was not taken, or not removed.
 #[derive(Debug, thiserror::Error)]

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use super::super::database::{self, HashCheck};
 use super::inspect::content;
-use crate::error::{ExitCode, Failure, chain};
-use crate::raft::reset::{self, Loaded, Source};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_store::raft::reset;
+use k3sup_rs_store::raft::reset::{Loaded, Source};
 
 /// Reads the state that `path` is a snapshot of; all of it is verified. `check` is about files of
 /// etcd's: this program's own carry their sums inside. Blocks on the disk.

@@ -20,7 +20,7 @@ mod tests;
 use std::io::Read as _;
 use std::path::Path;
 
-use crate::cluster::snapshots::SnapshotView;
+use k3sup_rs_cluster::snapshots::SnapshotView;
 
 /// Longest note about a snapshot, in bytes.
 const NOTE_BYTES_MAX: u64 = 64 * 1024;

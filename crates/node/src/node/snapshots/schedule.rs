@@ -6,9 +6,9 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 
 use super::keeper::{KeepError, Keeper};
-use crate::cluster::snapshots::schedule::Schedule;
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use crate::node::records::unix_now;
-use crate::raft::api::Consensus;
+use k3sup_rs_store::raft::api::Consensus;
 
 /// Servers with the same schedule begin up to so many milliseconds apart, as in K3s.
 const JITTER_MS: u64 = 5000;

@@ -8,12 +8,12 @@ use zip::write::SimpleFileOptions;
 
 use super::inspect::inspect;
 use super::keeper::KeepError;
-use crate::cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use crate::node::records::unix_now;
-use crate::raft::snapfile;
-use crate::store::fs::{create_private_dir, sync_dir, write_atomic};
-use crate::store::state::State;
-use crate::store::types::ClusterId;
+use k3sup_rs_store::raft::snapfile;
+use k3sup_rs_core::fs::{create_private_dir, sync_dir, write_atomic};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::ClusterId;
 
 /// So much of the disk stays free beside a snapshot: the log of this very server is often on it.
 const FREE_BYTES_KEPT: u64 = 256 * 1024 * 1024;
@@ -81,7 +81,7 @@ impl Job {
         let plain = work.path().join(name);
         snapfile::write(&plain, self.cluster, self.state.export())?;
         let part = work.path().join("archive");
-        let file = crate::store::fs::create_private_file(&part)?;
+        let file = k3sup_rs_core::fs::create_private_file(&part)?;
         let mut archive = zip::ZipWriter::new(io::BufWriter::new(file));
         let options = SimpleFileOptions::default().large_file(true).unix_permissions(0o600);
         archive.start_file(name.to_string_lossy(), options).map_err(io::Error::from)?;

@@ -13,10 +13,10 @@ use zeroize::Zeroizing;
 use super::super::context::Context;
 use super::super::secrets;
 use super::routes::Refusal;
-use crate::pki::inspect::Facts;
-use crate::pki::token::{AGENT_USER, SERVER_USER};
-use crate::pki::tree::{ADMIN_GROUP, NODE_GROUP, NODE_PREFIX, SERVER_GROUP};
-use crate::secret::Secret;
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
+use k3sup_rs_core::pki::tree::{ADMIN_GROUP, NODE_GROUP, NODE_PREFIX, SERVER_GROUP};
+use k3sup_rs_core::secret::Secret;
 
 /// Where a request came from.
 #[derive(Clone, Debug)]

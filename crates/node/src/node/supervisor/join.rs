@@ -13,8 +13,8 @@ use super::super::wire::{JoinAnswer, JoinRequest};
 use super::nodes::{check_about, record, unwritten};
 use super::rotation;
 use super::routes::Refusal;
-use crate::raft::api::ConsensusError;
-use crate::store::types::MemberRecord;
+use k3sup_rs_store::raft::api::ConsensusError;
+use k3sup_rs_store::store::types::MemberRecord;
 
 /// K3s's text for a node name that another member has.
 const DUPLICATE: &str = "etcd cluster join failed: duplicate node name found, please use a unique \

@@ -30,7 +30,7 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use super::context::{Context, canonical};
-use crate::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::Facts;
 use caller::{Origin, Patience};
 
 /// How long a caller may take for its TLS handshake, and for the head of a request.

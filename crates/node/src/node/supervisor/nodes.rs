@@ -11,11 +11,11 @@ use super::super::wire::{
 };
 use super::caller::Caller;
 use super::routes::Refusal;
-use crate::pki::token::ca_hash;
-use crate::pki::tree::{NODE_GROUP, NODE_PREFIX};
-use crate::pki::{Leaf, Purpose};
-use crate::raft::api::ConsensusError;
-use crate::secret::Secret;
+use k3sup_rs_core::pki::token::ca_hash;
+use k3sup_rs_core::pki::tree::{NODE_GROUP, NODE_PREFIX};
+use k3sup_rs_core::pki::{Leaf, Purpose};
+use k3sup_rs_store::raft::api::ConsensusError;
+use k3sup_rs_core::secret::Secret;
 
 /// Most labels and taints of a node, each.
 const LABELS_MAX: usize = 256;

@@ -15,15 +15,15 @@ use super::super::records::RecordError;
 use super::super::secrets;
 use super::super::wire::{Sent, SentAuthorities};
 use super::routes::Refusal;
-use crate::error::chain;
-use crate::pki::Token;
-use crate::pki::tree::Authorities;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::pki::tree::Authorities;
 
 /// A new token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in super::super) struct TokenRotate {
+pub(crate) struct TokenRotate {
     /// The token: its secret, or the full form for this cluster.
-    pub(in super::super) new_token: Sent,
+    pub(crate) new_token: Sent,
 }
 
 /// A stage of a CA roll-over.
@@ -40,9 +40,9 @@ pub enum Stage {
 
 /// Which stage to take.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(in super::super) struct CaStep {
+pub(crate) struct CaStep {
     /// The stage.
-    pub(in super::super) stage: Stage,
+    pub(crate) stage: Stage,
 }
 
 /// Makes all certificates of this server anew.
@@ -54,7 +54,7 @@ pub(super) async fn certificates(context: &Context) -> Result<(), Refusal> {
 /// Takes a new token for the cluster, and keeps it in this server's file. Again with the same token
 /// it only looks after the file.
 pub(super) async fn token(context: &Context, request: TokenRotate) -> Result<(), Refusal> {
-    let bad = |error: crate::pki::TokenError| {
+    let bad = |error: k3sup_rs_core::pki::TokenError| {
         Refusal::new(StatusCode::BAD_REQUEST, format!("the new token: {error}"))
     };
     let token = Token::parse(request.new_token.0.expose()).map_err(bad)?;
@@ -202,7 +202,7 @@ async fn fetch(context: &Context, server: &str) -> Result<Authorities, Refusal> 
         let message = format!("{server} does not give the new CAs: {error}");
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
-    sent.try_into().map_err(|error: crate::pki::PkiError| broken(chain(&error)))
+    sent.try_into().map_err(|error: k3sup_rs_core::pki::PkiError| broken(chain(&error)))
 }
 
 async fn blocking(

@@ -141,7 +141,7 @@ async fn config(State(context): Shared) -> Answer<Vec<(String, String)>> {
 async fn status(
     State(context): Shared,
     Extension(caller): Extension<Caller>,
-) -> Answer<crate::cluster::view::ClusterView> {
+) -> Answer<k3sup_rs_cluster::view::ClusterView> {
     allow(caller.reads())?;
     Ok(Json(view::cluster(&context).await))
 }
@@ -149,7 +149,7 @@ async fn status(
 async fn members(
     State(context): Shared,
     Extension(caller): Extension<Caller>,
-) -> Answer<Vec<crate::cluster::view::MemberView>> {
+) -> Answer<Vec<k3sup_rs_cluster::view::MemberView>> {
     allow(caller.reads())?;
     Ok(Json(view::members(&context).await))
 }
@@ -157,7 +157,7 @@ async fn members(
 async fn node_list(
     State(context): Shared,
     Extension(caller): Extension<Caller>,
-) -> Answer<Vec<crate::cluster::view::NodeView>> {
+) -> Answer<Vec<k3sup_rs_cluster::view::NodeView>> {
     allow(caller.reads())?;
     Ok(Json(context.records.views(unix_now())))
 }

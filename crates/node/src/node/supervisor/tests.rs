@@ -15,10 +15,10 @@ use super::super::records::unix_now;
 use super::super::trust::{self, TrustError};
 use super::super::wire::{About, JoinAnswer, JoinRequest, PROTOCOL, RegisterRequest, Sent};
 use super::*;
-use crate::cluster::view::ClusterView;
-use crate::pki::authority::fresh_key;
-use crate::pki::{KeyPairPem, Token, TokenError, Tree, tls};
-use crate::secret::Secret;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::pki::authority::fresh_key;
+use k3sup_rs_core::pki::{KeyPairPem, Token, TokenError, Tree, tls};
+use k3sup_rs_core::secret::Secret;
 
 /// Generous: the tests run beside others on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::error::ExitCode;
+use k3sup_rs_core::error::ExitCode;
 use crate::node::{fence, reset};
-use crate::rpc::disk::Disk;
+use k3sup_rs_store::rpc::disk::Disk;
 
 /// What `etcdctl snapshot save` gets.
 async fn snapshot(server: &Server, to: PathBuf) -> String {

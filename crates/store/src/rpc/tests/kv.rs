@@ -5,7 +5,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 
 use super::{Fixture, assert_refused, bytes, pb, put};
-use crate::limits::REQUEST_BYTES_MAX;
+use k3sup_rs_core::limits::REQUEST_BYTES_MAX;
 use crate::raft::api::{Consensus, ConsensusError};
 use crate::rpc::member::Settings;
 use crate::store::types::AlarmKind;

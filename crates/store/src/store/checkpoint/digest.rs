@@ -3,7 +3,7 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::Mark;
-use crate::digest::Sha256;
+use k3sup_rs_core::digest::Sha256;
 
 /// Bytes of a checksum.
 const CHECKSUM_BYTES: usize = 16;

@@ -10,7 +10,7 @@ use rustix::fs::{CWD, RenameFlags};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-use crate::store::fs::{parent, remove_dir_all, sync_dir};
+use k3sup_rs_core::fs::{parent, remove_dir_all, sync_dir};
 
 /// Makes all files of a directory durable.
 #[derive(Default)]

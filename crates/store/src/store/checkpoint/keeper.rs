@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 
 use super::disk::{self, Syncer};
 use super::{Backend, Batch, CheckpointError, Loaded, Mark, Size};
-use crate::store::fs::{create_private_dir, remove_dir_all};
+use k3sup_rs_core::fs::{create_private_dir, remove_dir_all};
 
 /// Opens a backend in a directory that exists.
 pub(super) type Opener = fn(&Path) -> Result<Box<dyn Backend>, CheckpointError>;

@@ -8,8 +8,8 @@ use super::CodecError;
 use super::wire::{Reader, Writer};
 
 /// Deepest nesting of transactions. A level takes at least one operation, and
-/// [`crate::limits::TXN_OPS_MAX`] is the sum over the levels.
-const DEPTH_MAX: usize = crate::limits::TXN_OPS_MAX;
+/// [`k3sup_rs_core::limits::TXN_OPS_MAX`] is the sum over the levels.
+const DEPTH_MAX: usize = k3sup_rs_core::limits::TXN_OPS_MAX;
 
 const PREV_KV: u8 = 1;
 const IGNORE_VALUE: u8 = 1 << 1;

@@ -386,7 +386,7 @@ mod tests {
     #[test]
     fn the_longest_lease_does_not_overflow_the_clock() {
         let (mut clock, at) = leader();
-        clock.granted(3, crate::limits::LEASE_TTL_SECONDS_MAX, at(0));
-        assert_eq!(clock.remaining(3, at(0)), Some(crate::limits::LEASE_TTL_SECONDS_MAX));
+        clock.granted(3, k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX, at(0));
+        assert_eq!(clock.remaining(3, at(0)), Some(k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX));
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use bytes::Bytes;
 
 use super::super::types::{LeaseId, StoreError};
-use crate::limits::LEASE_TTL_SECONDS_MAX;
+use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 
 /// One lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

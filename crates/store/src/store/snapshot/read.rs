@@ -13,7 +13,7 @@ use super::format::{
     RATIO_MAX, decode_header,
 };
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
-use crate::digest::Sha256;
+use k3sup_rs_core::digest::Sha256;
 
 /// Largest window that the decompressor may be made to keep: 2^23 bytes. The writer's is smaller.
 const WINDOW_LOG_MAX: u32 = 23;

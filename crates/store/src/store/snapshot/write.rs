@@ -9,8 +9,8 @@ use rustix::fs::{CWD, RenameFlags};
 use super::format::{Footer, MEMBERSHIP_BYTES_MAX, encode_header, padding};
 use super::read::verify_file;
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
-use crate::digest::Sha256;
-use crate::store::fs::{create_private_file, parent, sync_dir};
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 
 /// Fast rather than small: the log is purged only when this is done.
 const COMPRESSION_LEVEL: i32 = 1;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, FlockOperation};
 
-use crate::store::fs::{create_private_dir, create_private_file};
+use k3sup_rs_core::fs::{create_private_dir, create_private_file};
 
 /// Most slices in one `pwritev`: Linux's `IOV_MAX`.
 const SLICES_MAX: usize = 1024;

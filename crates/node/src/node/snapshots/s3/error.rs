@@ -55,7 +55,7 @@ impl S3Error {
         place: String,
         error: &object_store::Error,
     ) -> Self {
-        let reason = crate::error::chain(error);
+        let reason = k3sup_rs_core::error::chain(error);
         // A refused list comes without a kind of its own: only its text says so.
         let says = |codes: &[&str]| codes.iter().any(|code| reason.contains(code));
         let is_denied = matches!(

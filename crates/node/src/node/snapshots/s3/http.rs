@@ -20,7 +20,8 @@ use object_store::{ClientConfigKey, ClientOptions};
 
 use super::S3Error;
 use crate::node::config::S3Config;
-use crate::pki::tls::{self, Roots};
+use k3sup_rs_core::pki::tls;
+use k3sup_rs_core::pki::tls::Roots;
 
 /// How long a connection to S3 may take, …
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +49,7 @@ impl Connector {
     /// # Errors
     /// The settings of TLS or of the proxy cannot be used.
     pub(super) fn new(config: &S3Config) -> Result<Self, S3Error> {
-        let bad = |error: reqwest::Error| S3Error::Settings(crate::error::chain(&error));
+        let bad = |error: reqwest::Error| S3Error::Settings(k3sup_rs_core::error::chain(&error));
         let tls = tls(config)?;
         let mut bucket = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.clone())

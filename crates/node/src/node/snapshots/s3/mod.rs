@@ -24,7 +24,7 @@ use object_store::{
 
 pub use error::S3Error;
 
-use crate::cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use crate::node::config::S3Config;
 
 /// Where the notes about snapshots are, beside them: K3s's name.
@@ -244,7 +244,7 @@ impl Bucket {
             let found = found.map_err(|error| self.failed_for("fetch", name, &error))?;
             let expected = found.meta.size;
             let mut stream = found.into_stream();
-            let mut out = crate::store::fs::create_private_file(file)?;
+            let mut out = k3sup_rs_core::fs::create_private_file(file)?;
             let mut written = 0;
             while let Some(chunk) =
                 stream.try_next().await.map_err(|error| self.failed("fetch", &error))?
@@ -302,7 +302,7 @@ impl Bucket {
     }
 
     fn failed_for(&self, action: &'static str, what: &str, error: &object_store::Error) -> S3Error {
-        let reason = crate::error::chain(error);
+        let reason = k3sup_rs_core::error::chain(error);
         if self.cloud.as_ref().is_some_and(|cloud| reason.contains(cloud)) {
             let why = "no access-key is set, and this machine's cloud gives it none";
             return S3Error::Settings(format!("{why}: {reason}"));

@@ -1,7 +1,7 @@
 //! Leases, alarms and the records beside the key space.
 
 use super::*;
-use crate::limits::LEASE_TTL_SECONDS_MAX;
+use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 use crate::store::types::{AlarmKind, MemberRecord};
 
 #[test]
