@@ -9,6 +9,3 @@ pub mod plan;
 pub mod playbook;
 pub mod template;
 
-use k3sup_rs_cluster as cluster;
-use k3sup_rs_core::{limits, pki, secret, vault, version, yaml};
-use k3sup_rs_cluster::protocol;

@@ -11,19 +11,19 @@ use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_store::rpc::client::{TlsFiles, connect};
 
 /// To [`k3sup_rs_cluster::protocol::Read::Disk`]. Blocks.
-pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
+pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     client::disk_view(Path::new(data_dir)).map_err(|error| HostError::io("read", data_dir, &error))
 }
 
 /// To [`k3sup_rs_cluster::protocol::Read::LogEnd`]. Blocks.
-pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<k3sup_rs_cluster::restore::LogEnd>> {
+pub fn log_end(data_dir: &str) -> HostResult<Option<k3sup_rs_cluster::restore::LogEnd>> {
     let data = k3sup_rs_node::node::identity::DataDir::new(data_dir);
     let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
     k3sup_rs_store::raft::reset::log_end(&data.store(), &data.db()).map_err(failed)
 }
 
 /// Returns the files of the administrator's client certificate on a server.
-pub(super) fn tls_files(data_dir: &str) -> TlsFiles {
+pub fn tls_files(data_dir: &str) -> TlsFiles {
     let tls = Path::new(data_dir).join("server/tls");
     let bundle = tls.join("server-ca-bundle.crt");
     TlsFiles {
@@ -34,7 +34,7 @@ pub(super) fn tls_files(data_dir: &str) -> TlsFiles {
 }
 
 /// To [`k3sup_rs_cluster::protocol::Read::StoreHash`].
-pub(crate) async fn store_hash(
+pub async fn store_hash(
     data_dir: &str,
     endpoint: &str,
     revision: i64,
@@ -49,7 +49,7 @@ pub(crate) async fn store_hash(
 }
 
 /// To [`k3sup_rs_cluster::protocol::Read::Cluster`].
-pub(crate) async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<ClusterView>>> {
+pub async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<ClusterView>>> {
     match client::cluster_view(Path::new(data_dir), supervisor).await {
         Ok(view) => Ok(view.map(Box::new)),
         Err(error) => Err(HostError::other(format!("cannot ask the node: {}", chain(&error)))),
@@ -57,26 +57,26 @@ pub(crate) async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<
 }
 
 /// To [`k3sup_rs_cluster::protocol::Read::Ready`].
-pub(crate) async fn ready(data_dir: &str, supervisor: &str, timeout_ms: u64) -> Result<(), String> {
+pub async fn ready(data_dir: &str, supervisor: &str, timeout_ms: u64) -> Result<(), String> {
     client::ready(Path::new(data_dir), supervisor, Duration::from_millis(timeout_ms)).await
 }
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::RemoveMember`].
-pub(crate) async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostResult<()> {
+pub async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostResult<()> {
     client::remove_member(Path::new(data_dir), supervisor, id)
         .await
         .map_err(|error| HostError::other(format!("cannot remove member {id}: {}", chain(&error))))
 }
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::HandOver`].
-pub(crate) async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
+pub async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
     client::hand_over(Path::new(data_dir), supervisor)
         .await
         .map_err(|error| HostError::other(format!("no other server takes over: {}", chain(&error))))
 }
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::ForgetNode`].
-pub(crate) async fn forget_node(data_dir: &str, supervisor: &str, name: &str) -> HostResult<()> {
+pub async fn forget_node(data_dir: &str, supervisor: &str, name: &str) -> HostResult<()> {
     client::delete_node(Path::new(data_dir), supervisor, name)
         .await
         .map_err(|error| HostError::other(format!("cannot forget node {name}: {}", chain(&error))))

@@ -11,12 +11,13 @@ pub mod fence;
 pub mod k3s;
 pub mod layout;
 pub mod members;
-pub mod quorum;
+pub mod protocol;
 pub mod restore;
 pub mod rolling;
 pub mod safety;
 pub mod snapshots;
 pub mod view;
 
-/// A member's number. Never 0 and never used again once its member was removed.
-pub type MemberId = u64;
+pub use k3sup_rs_core::member::MemberId;
+pub use k3sup_rs_core::quorum;
+

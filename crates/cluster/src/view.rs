@@ -4,6 +4,7 @@
 //! be of different versions: what one does not say the other takes as not known, and what it does not
 //! know it passes over.
 
+pub use k3sup_rs_core::pki::inspect::CertificateView;
 use serde::{Deserialize, Serialize};
 
 use super::snapshots::SnapshotStanding;
@@ -142,16 +143,3 @@ pub struct NodeView {
     pub taints: Vec<String>,
 }
 
-/// A certificate on a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CertificateView {
-    /// File, relative to the data directory.
-    pub file: String,
-    /// Subject's common name.
-    pub subject: String,
-    /// Issuer's common name.
-    pub issuer: String,
-    /// End of validity, seconds since 1970.
-    pub not_after_unix_s: u64,
-}

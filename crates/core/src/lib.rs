@@ -5,12 +5,13 @@
 //! [`protocol`]: the words between the control machine and a host. [`vault`]: what `ansible-vault` encrypts.
 //! [`digest`]: SHA-256 of much data.
 
-pub mod cluster;
 pub mod digest;
 pub mod error;
+pub mod fs;
 pub mod limits;
+pub mod member;
 pub mod pki;
-pub mod protocol;
+pub mod quorum;
 pub mod secret;
 pub mod vault;
 pub mod version;

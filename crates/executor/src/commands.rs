@@ -38,7 +38,7 @@ const DRAIN_TIME: Duration = Duration::from_millis(500);
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Runs `spec` and says how it ended; a status other than 0 is no error here.
-pub(crate) async fn run(spec: &CommandSpec) -> HostResult<Output> {
+pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let began = SystemTime::now();
     let ready = ready(spec)?;
     let spec = ready.as_ref().map_or(spec, |(spec, _)| spec);

@@ -43,7 +43,7 @@ fn gather(
     // A lab host runs no containers, so the machine's cgroups say nothing about it.
     let under_root = |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
     Ok(Facts {
-        k3s: crate::installed_k3s(lab_root, &hostname),
+        k3s: crate::installed_k3s::installed(lab_root, &hostname),
         hostname,
         machine_id: match &lab {
             Some(lab) => lab.machine_id.clone(),
@@ -87,10 +87,17 @@ struct Lab {
     machine_id: String,
 }
 
+/// The fields of a lab host's `lab.json` that are reported as facts.
+#[derive(serde::Deserialize)]
+struct LabDefinition {
+    name: String,
+    address: std::net::IpAddr,
+}
+
 impl Lab {
     fn of(root: &Path) -> Self {
         let text = fs::read(root.join("lab.json")).unwrap_or_default();
-        let host: Option<k3sup_rs_lab::LabHost> = serde_json::from_slice(&text).ok();
+        let host: Option<LabDefinition> = serde_json::from_slice(&text).ok();
         let directory = root.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Self {
             name: host.as_ref().map_or(directory, |host| host.name.clone()),

@@ -15,7 +15,7 @@ use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 
 /// Why a frame could not be read or written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     /// The stream failed or ended in the middle of a frame.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -28,7 +28,7 @@ pub(crate) enum FrameError {
 }
 
 /// `message` as it goes over the wire, without its length.
-pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, FrameError> {
+pub fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, FrameError> {
     // Measured first: a growing buffer would leave unwiped copies of a secret behind it.
     let length = postcard::experimental::serialized_size(message)?;
     if length > HOST_FRAME_BYTES_MAX {
@@ -62,7 +62,7 @@ impl postcard::ser_flavors::Flavor for &mut Sink {
 }
 
 /// An encoded body with its length before it: one piece, so that a small request is one packet.
-pub(crate) fn framed(body: &[u8]) -> Result<Zeroizing<Vec<u8>>, FrameError> {
+pub fn framed(body: &[u8]) -> Result<Zeroizing<Vec<u8>>, FrameError> {
     let length = u32::try_from(body.len()).map_err(|_| FrameError::TooLong(body.len()))?;
     let mut frame = Zeroizing::new(Vec::with_capacity(body.len() + 4));
     frame.extend_from_slice(&length.to_be_bytes());
@@ -71,7 +71,7 @@ pub(crate) fn framed(body: &[u8]) -> Result<Zeroizing<Vec<u8>>, FrameError> {
 }
 
 /// Writes an encoded body as one frame and flushes.
-pub(crate) async fn write<W: AsyncWrite + Unpin>(
+pub async fn write<W: AsyncWrite + Unpin>(
     stream: &mut W,
     body: &[u8],
 ) -> Result<(), FrameError> {
@@ -81,7 +81,7 @@ pub(crate) async fn write<W: AsyncWrite + Unpin>(
 }
 
 /// Reads one frame; `None` when the stream ends before its first byte.
-pub(crate) async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
+pub async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
     stream: &mut R,
 ) -> Result<Option<T>, FrameError> {
     let mut head = [0_u8; 4];

@@ -14,7 +14,7 @@ pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<Installe
 
 /// The host's own files. One that cannot be read counts as one that is not there: whoever may not
 /// read K3s's files cannot work on the host either.
-pub(super) struct Disk;
+pub struct Disk;
 
 impl Files for Disk {
     fn text(&self, path: &str) -> Option<String> {

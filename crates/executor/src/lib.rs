@@ -5,24 +5,23 @@
 //! [`serve()`] answers until its input ends. Knows nothing of inventories, playbooks and plans.
 
 mod busy;
-mod cluster;
-mod commands;
+pub mod commands;
 mod facts;
-pub(crate) mod files;
-pub(crate) mod frame;
+pub mod files;
+pub mod frame;
 mod http;
-mod k3s;
+pub mod installed_k3s;
+pub mod lab;
 mod lock;
 mod machine;
-mod maintenance;
 mod measure;
+mod node_admin;
 mod packages;
+pub mod ports;
 mod serve;
 mod services;
-mod snapshots;
 mod users;
 
-pub use k3sup_rs_cluster::protocol;
-pub use measure::certificates;
-pub use serve::{Host, serve};
-pub(crate) use users::user_name;
+pub use node_admin::NodeAdmin;
+pub use serve::{Host, blocking, serve};
+pub use users::user_name;

@@ -24,7 +24,7 @@ pub async fn reaches(host: &str, port: u16, timeout_ms: u64) -> bool {
 }
 
 /// Who listens where `address`:`port` would be bound; `None` when it is free.
-pub(crate) fn listener(address: &str, port: u16) -> HostResult<Option<Listener>> {
+pub fn listener(address: &str, port: u16) -> HostResult<Option<Listener>> {
     let address: IpAddr = address
         .parse()
         .map_err(|_| HostError::other(format!("{address:?} is not an IP address")))?;
@@ -77,7 +77,7 @@ fn is_executor(pid: u32) -> bool {
 
 /// `: NAME (pid N) has it` if a process that we may see listens where `address` would be bound,
 /// else nothing: for an error's text.
-pub(crate) fn holder(address: SocketAddr) -> String {
+pub fn holder(address: SocketAddr) -> String {
     match listener(&address.ip().to_string(), address.port()) {
         Ok(Some(Listener { pid: Some(pid), process, .. })) => {
             format!(": {} (pid {pid}) has it", process.as_deref().unwrap_or("a process"))

@@ -1,6 +1,6 @@
 //! The executor's loop: a request in, its instructions carried out, the answer out.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -12,10 +12,7 @@ use crate::frame::FrameError;
 use crate::lock::LockGuard;
 use crate::measure::{Doors, measure};
 use crate::services::Manager;
-use crate::{busy, commands, facts, files, http, packages, users};
-use k3sup_rs_builtin::host as cluster;
-use k3sup_rs_k3s::host as k3s;
-use k3sup_rs_node_admin::snapshots;
+use crate::{NodeAdmin, busy, commands, facts, files, http, packages, users};
 use crate::ports;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response};
@@ -45,7 +42,12 @@ impl Host {
         Self { manager, lab_root, sha256, hashes, doors: Doors::default() }
     }
 
-    async fn read(&self, read: Read) -> HostResult<Observed> {
+    /// Returns the directory of the lab host, if this is one.
+    pub fn lab_root(&self) -> Option<&Path> {
+        self.lab_root.as_deref()
+    }
+
+    async fn read(&self, node: &dyn NodeAdmin, read: Read) -> HostResult<Observed> {
         match read {
             Read::Facts => facts::read(self).await.map(|facts| Observed::Facts(Box::new(facts))),
             Read::Path { path, follow, hash } => {
@@ -82,49 +84,8 @@ impl Host {
                     .await
                     .map(Observed::Listener)
             }
-            Read::Disk { data_dir } => {
-                blocking(move || cluster::disk(&data_dir)).await.map(Observed::Disk)
-            }
-            Read::Cluster { data_dir, supervisor } => {
-                cluster::view(&data_dir, &supervisor).await.map(Observed::Cluster)
-            }
-            Read::Ready { data_dir, supervisor, timeout_ms } => {
-                Ok(Observed::Ready(cluster::ready(&data_dir, &supervisor, timeout_ms).await))
-            }
-            Read::K3sDisk { data_dir } => {
-                blocking(move || k3s::disk(&data_dir)).await.map(Observed::Disk)
-            }
-            Read::K3sCluster { node } => k3s::view(&node).await.map(Observed::Cluster),
-            Read::K3sReady { node, timeout_ms } => {
-                Ok(Observed::Ready(k3s::ready(&node, timeout_ms).await))
-            }
-            Read::Snapshot { path } => blocking(move || snapshots::read(&path))
-                .await
-                .map(|view| Observed::Snapshot(view.map(Box::new))),
-            Read::Snapshots { dir, metadata } => {
-                blocking(move || snapshots::list(&dir, &metadata)).await.map(Observed::Snapshots)
-            }
-            Read::LogEnd { data_dir } => {
-                blocking(move || cluster::log_end(&data_dir)).await.map(Observed::LogEnd)
-            }
-            Read::K3sLogEnd { data_dir } => {
-                blocking(move || k3s::log_end(&data_dir)).await.map(Observed::LogEnd)
-            }
-            Read::K3sStoreHash { data_dir, revision } => {
-                let hash = k3s::store_hash(&data_dir, revision).await;
-                hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
-            }
-            Read::StoreHash { data_dir, endpoint, revision } => {
-                let hash = cluster::store_hash(&data_dir, &endpoint, revision).await;
-                hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
-            }
-            Read::K3sTokenHash { data_dir } => {
-                k3s::token::hash(&data_dir).await.map(Observed::Text)
-            }
-            Read::K3sSandboxFailures { node } => {
-                Ok(Observed::Names(k3s::pods::sandbox_failures(&node).await))
-            }
-            Read::Measure(what) => measure(what, self).await.map(Observed::Measured),
+            Read::Disk { .. } | Read::Cluster { .. } | Read::Ready { .. } | Read::K3sDisk { .. } | Read::K3sCluster { .. } | Read::K3sReady { .. } | Read::Snapshot { .. } | Read::Snapshots { .. } | Read::LogEnd { .. } | Read::K3sLogEnd { .. } | Read::K3sStoreHash { .. } | Read::StoreHash { .. } | Read::K3sTokenHash { .. } | Read::K3sSandboxFailures { .. } => node.read(read).await,
+            Read::Measure(what) => measure(what, self, node).await.map(Observed::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
                 .await
                 .map(|paths| Observed::Names(Some(paths))),
@@ -142,7 +103,7 @@ impl Host {
         }
     }
 
-    async fn change(&self, change: Change, kept: &mut Kept) -> HostResult<Done> {
+    async fn change(&self, node: &dyn NodeAdmin, change: Change, kept: &mut Kept) -> HostResult<Done> {
         let lock = &mut kept.lock;
         match change {
             Change::Lock { path, holder, ttl_ms, steal } => {
@@ -151,10 +112,10 @@ impl Host {
             Change::Unlock { path, id } => return lock.give_back(&path, &id).map(|()| Done::Ok),
             _ => lock.check()?,
         }
-        self.make(change, &mut kept.grown).await
+        self.make(node, change, &mut kept.grown).await
     }
 
-    async fn make(&self, change: Change, grown: &mut Option<files::Grown>) -> HostResult<Done> {
+    async fn make(&self, node: &dyn NodeAdmin, change: Change, grown: &mut Option<files::Grown>) -> HostResult<Done> {
         match change {
             Change::PutFile { .. } => return files::put(change, grown, &self.hashes).await,
             Change::MakeDirectory { path, mode, owner, group } => {
@@ -169,12 +130,6 @@ impl Host {
                 blocking(move || files::set_attributes(&path, mode, owner)).await?;
             }
             Change::Remove { path } => blocking(move || files::remove(&path)).await?,
-            Change::UnpackSnapshot { path, to } => {
-                blocking(move || snapshots::unpack(&path, &to)).await?;
-            }
-            Change::BumpSnapshot { path, to, revision } => {
-                blocking(move || snapshots::bump(&path, &to, revision)).await?;
-            }
             Change::Move { from, to } => blocking(move || files::rename(&from, &to)).await?,
             Change::Run(spec) => return commands::change(&spec).await.map(Done::Output),
             Change::Http(request) => return http::send(&request).await.map(Done::Http),
@@ -185,43 +140,14 @@ impl Host {
                 blocking(move || files::set_times(&path, accessed, modified)).await?;
             }
             Change::Service { name, action, timeout_ms } => {
-                k3s::note(&name, action);
+                node.before_service_action(&name, action);
                 self.manager.act(&name, action, timeout_ms).await?;
             }
             Change::ReloadUnits => self.manager.reload().await?,
             Change::Packages { names, action, update_cache } => {
                 packages::change(self, &names, action, update_cache).await?;
             }
-            Change::RemoveMember { data_dir, supervisor, member_id } => {
-                cluster::remove_member(&data_dir, &supervisor, &member_id).await?;
-            }
-            Change::RemoveK3sMember { node, member } => k3s::remove(&node, &member).await?,
-            Change::HandOver { data_dir, supervisor } => {
-                cluster::hand_over(&data_dir, &supervisor).await?;
-            }
-            Change::ForgetNode { data_dir, supervisor, name } => {
-                cluster::forget_node(&data_dir, &supervisor, &name).await?;
-            }
-            Change::HandOverK3s { node } => k3s::hand_over(&node).await?,
-            Change::RotateK3sToken { data_dir, supervisor, token } => {
-                k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
-            }
-            Change::ProbeK3sPods { node, targets, timeout_ms } => {
-                return Ok(Done::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
-            }
-            Change::MakeK3sAuthorities { data_dir, path } => {
-                blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
-            }
-            Change::MaintainStore { endpoint, step } => {
-                k3sup_rs_node_admin::maintenance::maintain(&endpoint, step).await?;
-            }
-            Change::SaveK3sSnapshot { node, base } => {
-                let saved = k3s::snapshots::save(self.lab_root.as_deref(), &node, &base).await;
-                return saved.map(Done::Snapshot);
-            }
-            Change::DeleteK3sSnapshot { node, name } => {
-                k3s::snapshots::delete(self.lab_root.as_deref(), &node, &name).await?;
-            }
+            Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } | Change::RemoveMember { .. } | Change::RemoveK3sMember { .. } | Change::HandOver { .. } | Change::ForgetNode { .. } | Change::HandOverK3s { .. } | Change::RotateK3sToken { .. } | Change::ProbeK3sPods { .. } | Change::MakeK3sAuthorities { .. } | Change::MaintainStore { .. } | Change::SaveK3sSnapshot { .. } | Change::DeleteK3sSnapshot { .. } => return node.change(self, change).await,
             Change::Lock { .. } | Change::Unlock { .. } => {
                 return Err(HostError::other("the lock is not a change of the host"));
             }
@@ -229,7 +155,7 @@ impl Host {
         Ok(Done::Ok)
     }
 
-    async fn answer<R>(&self, request: Request, input: &mut R, kept: &mut Kept) -> Response
+    async fn answer<R>(&self, node: &dyn NodeAdmin, request: Request, input: &mut R, kept: &mut Kept) -> Response
     where
         R: AsyncRead + Unpin,
     {
@@ -239,14 +165,14 @@ impl Host {
                 version: k3sup_rs_core::version::own().to_owned(),
             },
             Request::Read(reads) => {
-                let answers = stream::iter(reads).map(|read| self.read(read));
+                let answers = stream::iter(reads).map(|read| self.read(node, read));
                 Response::Read(answers.buffered(READS_AT_ONCE).collect().await)
             }
             Request::Change(changes) => {
                 let _busy = blocking(|| Ok(busy::begin())).await;
                 let mut results = Vec::with_capacity(changes.len());
                 for change in changes {
-                    let result = self.change(change, kept).await;
+                    let result = self.change(node, change, kept).await;
                     let failed = result.is_err();
                     results.push(result);
                     if failed {
@@ -284,7 +210,7 @@ struct Kept {
 /// # Errors
 /// The stream failed, or something came over it that is not understood. A caller that speaks
 /// another protocol is told ours and left.
-pub async fn serve<R, W>(host: &Host, mut input: R, mut output: W) -> std::io::Result<()>
+pub async fn serve<R, W>(host: &Host, node: &dyn NodeAdmin, mut input: R, mut output: W) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -301,10 +227,10 @@ where
         }
         greeted = speaks_ours;
         let response = if speaks_ours {
-            host.answer(request, &mut input, &mut kept).await
+            host.answer(node, request, &mut input, &mut kept).await
         } else {
             let hello = Request::Hello { protocol: PROTOCOL_VERSION };
-            host.answer(hello, &mut input, &mut kept).await
+            host.answer(node, hello, &mut input, &mut kept).await
         };
         let body = match frame::encode(&response) {
             Ok(body) => body,
@@ -359,7 +285,7 @@ fn too_long(response: &Response, length: usize) -> Response {
 }
 
 /// Runs what blocks on a thread that may.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> HostResult<T> + Send + 'static,
 ) -> HostResult<T> {
     tokio::task::spawn_blocking(work)

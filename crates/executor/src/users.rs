@@ -42,7 +42,7 @@ pub(crate) async fn group_id(name: &str) -> HostResult<u32> {
 }
 
 /// Name of user number `uid`; the number as text when it has none in `/etc/passwd`.
-pub(crate) fn user_name(uid: u32) -> String {
+pub fn user_name(uid: u32) -> String {
     name_of("/etc/passwd", uid)
 }
 

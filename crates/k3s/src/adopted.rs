@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value as Json, json};
 
 use k3sup_rs_cluster::layout::Role;
-use super::flags;
+use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::k3s::installed::{Installed, as_config};
 
 /// Settings that are a node's own, not its role's.

@@ -65,7 +65,7 @@ pub struct LabHostView {
 
 impl LabHost {
     /// The home of its one user.
-    pub(crate) fn home(&self) -> PathBuf {
+    pub fn home(&self) -> PathBuf {
         self.paths().root.join("root")
     }
 

@@ -19,10 +19,8 @@ mod unit;
 pub use daemon::run as run_daemon;
 pub use error::LabError;
 pub use hosts::{LabAccess, LabHost, access, ensure};
+pub use k3sup_rs_executor::lab::ROOT_VARIABLE;
 pub use paths::labs_dir;
-
-/// Environment variable with a lab host's own directory, set for every command that it runs.
-pub const ROOT_VARIABLE: &str = "K3SUP_LAB_ROOT";
 
 /// Port of a lab host's SSH server: below 1024 would need root.
 pub const SSH_PORT: u16 = 2222;

@@ -101,11 +101,6 @@ impl HostPaths {
     }
 }
 
-/// The control socket of the supervisor of the host whose directory is `root`.
-pub(super) fn supervisor_socket(root: &Path) -> PathBuf {
-    root.join("run/supervisor.sock")
-}
-
 /// Makes a directory and its parents, those that are made 0700.
 pub(super) fn private_dir(path: &Path) -> Result<(), LabError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(LabError::io(path))

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tonic::{Code, Status};
 
-use k3sup_rs_executor::measure::metrics;
+use crate::measure::metrics;
 use k3sup_rs_cluster::checks::counters;
 use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
 use k3sup_rs_cluster::protocol::error::HostResult;

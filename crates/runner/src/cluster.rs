@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 
 use super::address::Place;
-use k3sup_rs_k3s::duties;
+use crate::distribution::provisioner;
 use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_port, server_url};
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
 use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
-use k3sup_rs_cluster::layout::{Distribution, Duties, Role};
+use k3sup_rs_cluster::layout::{Duties, Role};
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
@@ -99,11 +99,10 @@ impl ClusterState {
     /// Notes where the nodes of `fleet` are: by the inventory, and by the facts of `hosts`.
     pub(super) fn place(&mut self, engine: &Engine, fleet: &Fleet, hosts: &[HostRun]) {
         self.say(engine, &fleet.hosts);
-        if fleet.distribution == Distribution::K3s {
-            let servers = fleet.hosts.iter().filter(|host| host.role == Some(Role::Server));
-            let all = servers.map(|host| (host.name.clone(), duties(engine, &host.vars)));
-            self.duties = all.filter(|(_, duties)| *duties != Duties::default()).collect();
-        }
+        let provisioner = provisioner(fleet.distribution);
+        let servers = fleet.hosts.iter().filter(|host| host.role == Some(Role::Server));
+        let all = servers.map(|host| (host.name.clone(), provisioner.duties(engine, &host.vars)));
+        self.duties = all.filter(|(_, duties)| *duties != Duties::default()).collect();
         for host in hosts {
             if let (Some(role), Some(facts)) = (host.fleet.role, host.facts()) {
                 let (name, vars) = (host.name(), &host.fleet.vars);

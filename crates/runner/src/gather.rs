@@ -30,7 +30,7 @@ impl Run<'_> {
         self.read_all(called.iter().map(facts).collect()).await;
         self.hosts.iter_mut().for_each(HostRun::place_notes);
         self.cluster.place(&self.context.engine, &self.fleet, &self.hosts);
-        self.prepare_k3s().await?;
+        self.prepare_distribution().await?;
         self.prepare_openings()?;
         let programs: Vec<(Vec<usize>, Program, PlayVars)> = playbook
             .plays

@@ -49,7 +49,7 @@ pub(super) fn read(
     distribution: Distribution,
     name: &str,
 ) -> Result<(Found, Playbook), Failure> {
-    let found = k3sup_rs_k3s::prepare::playbook(library, distribution, name)?;
+    let found = crate::distribution::playbook(library, distribution, name)?;
     let playbook =
         k3sup_rs_ansible::playbook::parse(&found.file, library).map_err(|findings| bad(report(&findings)))?;
     Ok((found, playbook))

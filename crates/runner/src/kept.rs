@@ -11,7 +11,7 @@ use super::cluster::{AFTER_FACTS, ClusterState};
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_node::node::config::schema;
+use crate::distribution::server_keys;
 use k3sup_rs_ansible::playbook::Layer;
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 
@@ -144,7 +144,7 @@ impl Common {
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server));
         let plain = |name: &str, value: Json| (name.to_owned(), Var::Plain(value));
         let settings: Vec<String> =
-            schema::server_keys().flat_map(|key| [key.to_owned(), format!("{key}+")]).collect();
+            server_keys().flat_map(|key| [key.to_owned(), format!("{key}+")]).collect();
         Self {
             fleet: Arc::clone(fleet),
             places: OnceLock::new(),

@@ -11,11 +11,12 @@
 mod about;
 pub mod address;
 mod begin;
-mod built_in;
 mod choose;
 mod cluster;
 mod conclude;
 mod context;
+pub mod control;
+mod distribution;
 pub mod event;
 #[cfg(test)]
 mod fake;
@@ -34,7 +35,6 @@ mod items;
 mod job;
 mod journal;
 mod judge;
-mod k3s;
 mod kept;
 mod learned;
 mod library;
@@ -89,12 +89,11 @@ use kept::{Held, Kept};
 use lock::Lock;
 
 pub use address::Place;
-pub use k3sup_rs_distribution::settings::{said, said_address, said_vip};
 pub use context::{Connector, Options, PlayDefaults};
 pub use fleet::{Fleet, FleetHost};
 pub use inspect::inspect;
 pub use journal::{Beginning, Ending, Journal};
-pub use k3sup_rs_k3s::prepare::{Named, k3s_named, k3s_newest, k3s_supervisor, k3s_versions};
+pub use distribution::k3s_versions;
 pub use library::{Found, Library, Shared};
 pub use listing::{ListedPlay, ListedTask, list};
 pub use lock::VerbLock;
@@ -327,14 +326,15 @@ impl<'a> Run<'a> {
         }
         self.read_ahead(playbook);
         self.note_becoming(playbook)?;
-        self.installs = self.speaks(playbook, "k3s_source");
+        self.installs = self.provisioner().release_variable().is_some_and(|name| self.speaks(playbook, name));
         self.gather(playbook).await?;
-        self.refuse_k3s_differences()?;
+        self.refuse_differing_settings()?;
         if !self.context.options.past_fence {
             gather::check_fences(self)?;
         }
         if self.installs && !self.context.options.past_fence {
-            self.refuse_cgroup_v1(self.brings_up(playbook)).await?;
+            let applies_settings = self.brings_up(playbook);
+            self.provisioner().check_release(self, applies_settings).await?;
         }
         self.decide(playbook)?;
         if self.brings_up(playbook) {

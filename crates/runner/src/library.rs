@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::built_in::BUILT_IN;
+use crate::distribution::{embedded_files, playbook_names};
 use super::local::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::texts::{home, read, shown, source_file};
@@ -135,7 +135,7 @@ impl Library {
     /// Whether there is a built-in playbook `name`, be it for K3s alone.
     fn is_built_in(name: &str) -> bool {
         let library = Self::built_in();
-        [name, &format!("k3s/{name}")].iter().any(|name| library.playbook(name).is_ok())
+        playbook_names(name).any(|name| library.playbook(&name).is_ok())
     }
 
     /// The playbook `name`, for example `site.yml`.
@@ -267,7 +267,7 @@ impl Library {
             return Err(why.to_owned());
         }
         let path = format!("{kind}/{name}");
-        let built_in = BUILT_IN.iter().find(|(known, _)| *known == path).map(|(_, text)| Found {
+        let built_in = embedded_files().find(|(known, _)| *known == path).map(|(_, text)| Found {
             file: SourceFile {
                 name: path.clone(),
                 text: (*text).to_owned(),
@@ -336,8 +336,8 @@ mod tests {
                         .any(|key| line.starts_with(key))
                 })
         };
-        assert!(BUILT_IN.iter().filter(is_playbook).count() > 20);
-        for (path, _) in BUILT_IN.iter().filter(is_playbook) {
+        assert!(embedded_files().filter(is_playbook).count() > 20);
+        for (path, _) in embedded_files().filter(is_playbook) {
             let name = path.trim_start_matches("playbooks/");
             let found = library.playbook(name).unwrap();
             if let Err(findings) = k3sup_rs_ansible::playbook::parse(&found.file, &library) {

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value as Json, json};
 
 use super::Run;
+use crate::distribution::provisioner;
+use k3sup_rs_distribution::FirewallNeeds;
 use k3sup_rs_distribution::settings::said_address;
 use super::vars::PlayVars;
 use k3sup_rs_cluster::checks::{Need, Wiring};
@@ -113,23 +115,8 @@ impl<'a> Own<'a> {
                 "`firewall_open`: `{wrong}` is no port such as 443/tcp or 30000-32767/tcp"
             ));
         }
-        let (mut more, mut networks) = (Vec::new(), Vec::new());
-        if distribution == Distribution::K3s {
-            let set = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
-            if set("flannel-backend")?.iter().any(|backend| backend == "wireguard-native") {
-                more.extend([51820, 51821].map(|port| Need { port, udp: true }));
-            }
-            if set("embedded-registry")?.iter().any(|on| on == "true") {
-                more.push(Need { port: 5001, udp: false });
-            }
-            // K3s's own defaults.
-            for (key, default) in
-                [("cluster-cidr", "10.42.0.0/16"), ("service-cidr", "10.43.0.0/16")]
-            {
-                let said = set(key)?;
-                networks.extend(if said.is_empty() { vec![default.to_owned()] } else { said });
-            }
-        }
+        let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
+        let FirewallNeeds { ports: more, networks } = provisioner(distribution).firewall_needs(&setting)?;
         Ok(Self { name, role, port, more, open, networks })
     }
 

@@ -6,8 +6,9 @@ use serde_json::{Map, Value as Json};
 
 use super::context::Context;
 use super::host::HostRun;
-use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_distribution::Provisioner;
+use crate::distribution::provisioner;
+use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_ansible::modules::{Until, Wait};
 use k3sup_rs_cluster::protocol::{Observed, Read};
 use k3sup_rs_ssh::RemoteError;
@@ -20,12 +21,6 @@ const AWAY_TIME: Duration = Duration::from_secs(20);
 
 /// How many lines of a service's log are shown when it failed.
 const LOG_LINES: u32 = 20;
-
-/// How many lines of K3s's log are searched for the cause …
-const K3S_LOG_LINES: u32 = 20_000;
-
-/// … and how many of its last ones are shown.
-const K3S_SHOWN_LINES: usize = 8;
 
 /// How a wait ended.
 pub(super) struct Waited {
@@ -155,20 +150,13 @@ pub(super) async fn service_log(
     user: Option<&str>,
     name: &str,
 ) -> Option<String> {
-    // K3s says much, and the cause long before the end.
-    let k3s = host.distribution == Distribution::K3s && name == node_service(host);
-    let lines = if k3s { K3S_LOG_LINES } else { LOG_LINES };
+    let node = (name == node_service(host)).then(|| provisioner(host.distribution));
+    let lines = node.map_or(LOG_LINES, Provisioner::log_lines);
     let read = Read::ServiceLog { name: name.to_owned(), lines };
     let text = match host.look(context, user, read).await {
         Ok(Ok(Observed::Text(text))) if !text.trim().is_empty() => text,
         _ => return None,
     };
-    if !k3s {
-        return Some(format!("the last lines of the log of {name}:\n{}", text.trim_end()));
-    }
-    let shown = telling_lines(text.trim_end(), K3S_SHOWN_LINES);
-    Some(match diagnose(&text) {
-        Some(found) => format!("{}: {}\nthe log of {name}:\n{shown}", found.cause, found.remedy),
-        None => format!("the log of {name} (no cause that is known):\n{shown}"),
-    })
+    node.and_then(|node| node.explain_log(name, &text))
+        .or_else(|| Some(format!("the last lines of the log of {name}:\n{}", text.trim_end())))
 }

@@ -63,7 +63,7 @@ impl Executor {
     }
 
     /// `k3sup-rs-executor` beside this program, if it is there and speaks the same; else this program.
-    pub(crate) async fn small() -> Arc<Self> {
+    pub async fn small() -> Arc<Self> {
         static SMALL: OnceCell<Option<Arc<Executor>>> = OnceCell::const_new();
         let small = SMALL.get_or_init(|| async {
             let path = std::env::current_exe().ok()?.with_file_name("k3sup-rs-executor");
@@ -137,7 +137,7 @@ impl Executor {
 }
 
 /// The hashes of programs that this machine remembers.
-pub(crate) fn hashes() -> Hashes {
+pub fn hashes() -> Hashes {
     hashes_beside(packed::directory().as_deref())
 }
 

@@ -4,7 +4,7 @@
 //! [`connect`] leads from a [`Target`] to a [`Session`].
 
 mod binaries;
-pub(crate) mod config;
+pub mod config;
 mod elf;
 mod escalation;
 mod executor;
@@ -29,7 +29,7 @@ use futures::future::BoxFuture;
 pub use binaries::Binaries;
 use escalation::{Start, Way};
 pub use executor::Executor;
-pub(crate) use executor::hashes;
+pub use executor::hashes;
 use hostkey::{HostKeyMode, HostKeys};
 #[cfg(test)]
 use pipe::Pipe;

@@ -186,7 +186,7 @@ impl ConnectOptions {
 
 impl ConnectOptions {
     /// Encrypted keys are opened with what `ask` gives.
-    pub(crate) fn with_passphrases(mut self, ask: Option<Arc<AskPassphrase>>) -> Self {
+    pub fn with_passphrases(mut self, ask: Option<Arc<AskPassphrase>>) -> Self {
         if let Some(ask) = ask {
             let ring = KeyRing::new(ssh_dir()).with_agent(agent_socket());
             self.keys = Arc::new(ring.with_passphrases(ask));

@@ -4,5 +4,3 @@ pub mod raft;
 pub mod rpc;
 pub mod store;
 
-use k3sup_rs_cluster as cluster;
-use k3sup_rs_core::{digest, error, limits, pki, secret};

@@ -3,11 +3,8 @@
 //!
 //! Pure. Facts about K3s are from its sources and documentation of 2026.
 
-pub mod adopted;
 pub mod diagnose;
 pub mod flags;
 pub mod installed;
-pub mod kubeconfig;
 pub mod log;
-pub mod reset;
 pub mod token;

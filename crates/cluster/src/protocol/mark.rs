@@ -1,7 +1,7 @@
 //! By what a program knows an executor that speaks its very protocol, without running it.
 
 /// What decides how messages look.
-const SOURCES: [&[u8]; 9] = [
+const SOURCES: [&[u8]; 11] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
     include_bytes!("answers.rs"),
@@ -9,8 +9,10 @@ const SOURCES: [&[u8]; 9] = [
     include_bytes!("machine.rs"),
     include_bytes!("measure.rs"),
     include_bytes!("parts.rs"),
-    include_bytes!("../cluster/view.rs"),
-    include_bytes!("../cluster/k3s/installed/mod.rs"),
+    include_bytes!("pods.rs"),
+    include_bytes!("store.rs"),
+    include_bytes!("../view.rs"),
+    include_bytes!("../k3s/installed/mod.rs"),
 ];
 
 /// Their hash (FNV-1a of 128 bits). It stands in every binary that uses it.

@@ -14,6 +14,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
+pub use k3sup_rs_core::member::LogEnd;
 use serde::{Deserialize, Serialize};
 
 use super::fence::{Fence, Operation, Stage};
@@ -46,16 +47,6 @@ impl Seen {
     pub fn cluster(&self) -> Option<&str> {
         self.disk.as_ref().map(|disk| disk.cluster_id.as_str()).filter(|id| !id.is_empty())
     }
-}
-
-/// How far a log goes. The one that is further, by Raft's rule, has all that a quorum acknowledged to
-/// anybody, if any of those that are left has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogEnd {
-    /// Term of its last entry.
-    pub term: u64,
-    /// Index of its last entry.
-    pub index: u64,
 }
 
 /// What is to be done.

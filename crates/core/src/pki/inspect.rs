@@ -1,9 +1,24 @@
 //! Reads what a certificate says: subject, issuer, names, end of validity.
 
+use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::PkiError;
+
+/// A certificate on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateView {
+    /// File, relative to the data directory.
+    pub file: String,
+    /// Subject's common name.
+    pub subject: String,
+    /// Issuer's common name.
+    pub issuer: String,
+    /// End of validity, seconds since 1970.
+    pub not_after_unix_s: u64,
+}
 
 /// What a certificate says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::authority::{Authority, KeyPairPem, Leaf, Purpose};
 use super::inspect::Facts;
 use super::{PkiError, files};
-use k3sup_rs_cluster::MemberId;
-use k3sup_rs_cluster::view::CertificateView;
+use crate::member::MemberId;
+use crate::pki::inspect::CertificateView;
 use crate::secret::Secret;
 
 /// A leaf with fewer days left is made anew at start: K3s's `CertificateRenewDays`.

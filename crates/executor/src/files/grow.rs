@@ -16,7 +16,7 @@ use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// What a file that grows is called, beside the place it gets.
-pub(crate) const PART_ENDING: &str = ".k3sup-part";
+pub const PART_ENDING: &str = ".k3sup-part";
 
 /// Bytes that are written and hashed while the next come in.
 const CHUNK_BYTES: usize = 512 * 1024;

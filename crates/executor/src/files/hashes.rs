@@ -26,7 +26,7 @@ const AGE_MIN: Duration = Duration::from_secs(2);
 
 /// Where hashes are remembered; by default nowhere.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Hashes {
+pub struct Hashes {
     directory: Option<PathBuf>,
     /// That of the program that runs here, which nobody can write to while it does.
     own: Option<String>,
@@ -34,7 +34,7 @@ pub(crate) struct Hashes {
 
 impl Hashes {
     /// Notes are kept in `directory`, which only this user may write to, or who can become this user.
-    pub(crate) fn kept_in(directory: Option<PathBuf>) -> Self {
+    pub fn kept_in(directory: Option<PathBuf>) -> Self {
         Self { directory, own: None }
     }
 
@@ -46,7 +46,7 @@ impl Hashes {
     }
 
     /// SHA-256 of a file's content, hex.
-    pub(crate) fn of(&self, path: &Path) -> HostResult<String> {
+    pub fn of(&self, path: &Path) -> HostResult<String> {
         self.of_when(path, unix_ms())
     }
 
@@ -77,7 +77,7 @@ impl Hashes {
     }
 
     /// What is remembered of `path`, if that is still the file that was `found`.
-    pub(crate) fn known(&self, path: &Path, found: &Metadata) -> Option<String> {
+    pub fn known(&self, path: &Path, found: &Metadata) -> Option<String> {
         let is_same = |own: Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
         if self.own.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {
             return self.own.clone();

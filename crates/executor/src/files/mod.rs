@@ -21,8 +21,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
 
-pub(crate) use grow::{Grown, PART_ENDING, receive};
-pub(crate) use hashes::Hashes;
+pub use grow::PART_ENDING;
+pub(crate) use grow::{Grown, receive};
+pub use hashes::Hashes;
 pub(crate) use look::{
     Digester, content, digest, glob, hash_file, names, part, space, stat, stat_by, tree,
 };
@@ -75,7 +76,7 @@ impl Owner {
 }
 
 /// `path` if it is absolute, has no `..` and no NUL.
-pub(crate) fn absolute(path: &str) -> HostResult<&Path> {
+pub fn absolute(path: &str) -> HostResult<&Path> {
     let parts = Path::new(path);
     let fine = parts.is_absolute()
         && !path.contains('\0')
@@ -87,7 +88,7 @@ pub(crate) fn absolute(path: &str) -> HostResult<&Path> {
 }
 
 /// Milliseconds since 1970 by this host's clock.
-pub(crate) fn unix_ms() -> u64 {
+pub fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
@@ -148,7 +149,7 @@ pub(crate) fn create_new(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Replaces the file `path` by one with `content`, 0600.
-pub(crate) fn replace_private(path: &Path, content: &[u8]) -> HostResult<()> {
+pub fn replace_private(path: &Path, content: &[u8]) -> HostResult<()> {
     let temporary = temporary_beside(path)?;
     let made = write_private(&temporary, content).and_then(|()| fs::rename(&temporary, path));
     made.map_err(|error| {
@@ -165,7 +166,7 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Makes a directory and its missing parents, those that are made 0700.
-pub(crate) fn make_private_directory(path: &Path) -> HostResult<()> {
+pub fn make_private_directory(path: &Path) -> HostResult<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -310,7 +311,7 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
 }
 
 /// Renames within a file system; what is at `to` already is never replaced.
-pub(crate) fn rename(from: &str, to: &str) -> HostResult<()> {
+pub fn rename(from: &str, to: &str) -> HostResult<()> {
     let (from, to) = (absolute(from)?, absolute(to)?);
     let taken =
         || HostError::other(format!("cannot move {}: {} is there", from.display(), to.display()));

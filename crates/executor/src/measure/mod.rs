@@ -2,19 +2,14 @@
 
 mod disk;
 mod doors;
-mod node;
 mod probe;
 mod vitals;
 
 pub(crate) use doors::Doors;
-pub use k3sup_rs_node_admin::measure::certificates;
-pub(super) use k3sup_rs_node_admin::measure::metrics;
 
 use k3sup_rs_cluster::k3s::log;
 use crate::serve::blocking;
-use crate::Host;
-use k3sup_rs_k3s::host as k3s;
-use k3sup_rs_node_admin::maintenance;
+use crate::{Host, NodeAdmin};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Measure, Measured};
 
@@ -22,7 +17,7 @@ use k3sup_rs_cluster::protocol::{Measure, Measured};
 const BUILT_IN_LOG_LINES: u32 = 20;
 
 /// Carries out one measurement on `host`.
-pub(crate) async fn measure(what: Measure, host: &Host) -> HostResult<Measured> {
+pub(crate) async fn measure(what: Measure, host: &Host, node: &dyn NodeAdmin) -> HostResult<Measured> {
     let doors = &host.doors;
     Ok(match what {
         Measure::Vitals => Measured::Vitals(blocking(|| Ok(vitals::read())).await?),
@@ -40,15 +35,7 @@ pub(crate) async fn measure(what: Measure, host: &Host) -> HostResult<Measured> 
         Measure::Probe { door, greeting, timeout_ms } => {
             Measured::Probe(probe::probe(&door, greeting.as_deref(), timeout_ms).await)
         }
-        Measure::Certificates { data_dir } => {
-            Measured::Certificates(blocking(move || Ok(k3sup_rs_node_admin::measure::certificates(&data_dir))).await?)
-        }
-        Measure::Metrics(source) => Measured::Metrics(metrics(&source).await?),
-        Measure::Store(endpoint) => Measured::Store(maintenance::status(&endpoint).await?),
-        Measure::K3sSnapshots(node) => {
-            let standing = k3s::snapshots::standing(host.lab_root.as_deref(), &node).await?;
-            Measured::Snapshots(standing.map(Box::new))
-        }
+        Measure::Certificates { .. } | Measure::Metrics(_) | Measure::Store(_) | Measure::K3sSnapshots(_) => node.measure(host, what).await?,
         Measure::NodeLog { service, is_k3s } => {
             let lines = if is_k3s { log::SEARCHED_LINES } else { BUILT_IN_LOG_LINES };
             let text = host.manager.log(&service, lines).await?;

@@ -1,4 +1,6 @@
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use k3sup_rs_cluster::protocol::{Measure, Measured, ServiceAction};
 use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
 
@@ -18,7 +20,7 @@ impl Caller {
         let server = tokio::spawn(async move {
             let host = Host { lab_root: None, manager: Manager::None, ..Host::detect(None) };
             let (input, output) = tokio::io::split(far);
-            serve(&host, input, output).await
+            serve(&host, &NoNode, input, output).await
         });
         Self { stream: near, server }
     }
@@ -165,4 +167,23 @@ async fn noise_ends_the_session_with_an_error() {
     let mut caller = Caller::greeted().await;
     frame::write(&mut caller.stream, &[0xff; 40]).await.unwrap();
     assert!(caller.server.await.unwrap().is_err());
+}
+
+/// Stands in for the instructions about a node, which these tests do not send.
+struct NoNode;
+
+impl NodeAdmin for NoNode {
+    fn read(&self, read: Read) -> BoxFuture<'_, HostResult<Observed>> {
+        panic!("unexpected {read:?}")
+    }
+
+    fn measure<'a>(&self, _: &'a Host, what: Measure) -> BoxFuture<'a, HostResult<Measured>> {
+        panic!("unexpected {what:?}")
+    }
+
+    fn change<'a>(&self, _: &'a Host, change: Change) -> BoxFuture<'a, HostResult<Done>> {
+        panic!("unexpected {change:?}")
+    }
+
+    fn before_service_action(&self, _: &str, _: ServiceAction) {}
 }

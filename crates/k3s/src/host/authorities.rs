@@ -14,7 +14,7 @@ use k3sup_rs_core::secret::Secret;
 const KINDS: [&str; 5] = ["server", "client", "request-header", "etcd/peer", "etcd/server"];
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::MakeK3sAuthorities`]. Blocks.
-pub(crate) fn make(data_dir: &str, path: &str) -> HostResult<()> {
+pub fn make(data_dir: &str, path: &str) -> HostResult<()> {
     let present = Path::new(data_dir).join("server/tls");
     let read = |name: &str| {
         let path = present.join(name);

@@ -20,7 +20,7 @@ const CLUSTER_DIGITS: usize = 16;
 
 /// To [`k3sup_rs_cluster::protocol::Read::K3sDisk`]. Blocks. `None` when the server has no datastore of its
 /// own. A member's name stands for its number, which is only in the store.
-pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
+pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     let db = Path::new(data_dir).join("server/db");
     // `member/wal` is what K3s itself takes for "initialized" (`pkg/etcd/etcd.go`).
     let datastore = if db.join("etcd/member/wal").is_dir() {

@@ -6,14 +6,13 @@
 //! and nothing is left behind.
 
 mod api;
-pub(crate) mod authorities;
+pub mod authorities;
 mod disk;
-mod installed;
-pub(crate) mod pods;
+pub mod pods;
 mod settings;
-pub(crate) mod snapshots;
+pub mod snapshots;
 mod store;
-pub(crate) mod token;
+pub mod token;
 mod view;
 mod wal;
 
@@ -30,9 +29,8 @@ use k3sup_rs_cluster::protocol::{CommandSpec, HostError, ServiceAction};
 
 use k3sup_rs_cluster::restore::LogEnd;
 
-pub(crate) use disk::disk;
-pub(crate) use k3sup_rs_executor::installed_k3s::installed;
-pub(super) use store::tls_files as store_tls_files;
+pub use disk::disk;
+pub use store::tls_files as store_tls_files;
 
 /// How long one question to the API may take, in milliseconds; the process may be slow to start.
 const ASK_TIMEOUT_MS: u64 = 30_000;
@@ -53,12 +51,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const PAGE: usize = 20;
 
 /// The cluster as the host's node sees it; `None` when none answers.
-pub(crate) async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
+pub async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
     Ok(look(node).await.ok().map(Box::new))
 }
 
 /// Waits until the host's node is ready or the time is over: then says why it is not.
-pub(crate) async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
+pub async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
     let end = Instant::now() + Duration::from_millis(timeout_ms);
     loop {
         let reason = match look(node).await {
@@ -74,20 +72,20 @@ pub(crate) async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String>
 }
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::HandOverK3s`].
-pub(crate) async fn hand_over(node: &K3sNode) -> HostResult<()> {
+pub async fn hand_over(node: &K3sNode) -> HostResult<()> {
     store::hand_over(&node.data_dir)
         .await
         .map_err(|why| HostError::other(format!("no other server takes over: {why}")))
 }
 
 /// To [`k3sup_rs_cluster::protocol::Read::K3sLogEnd`]. Blocks.
-pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
+pub fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
     let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
     wal::log_end(std::path::Path::new(data_dir)).map_err(failed)
 }
 
 /// To [`k3sup_rs_cluster::protocol::Read::K3sStoreHash`].
-pub(crate) async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
+pub async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
     let failed =
         |why: String| HostError::other(format!("cannot ask the store for its hash: {why}"));
     store::hash(data_dir, revision).await.map_err(failed)
@@ -126,7 +124,7 @@ async fn look(node: &K3sNode) -> Result<ClusterView, String> {
 static ENDED: AtomicU64 = AtomicU64::new(0);
 
 /// Notes what is about to be done with the service `name`.
-pub(crate) fn note(name: &str, action: ServiceAction) {
+pub fn note(name: &str, action: ServiceAction) {
     let is_k3s = name == "k3s" || name.starts_with("k3s-");
     if is_k3s && matches!(action, ServiceAction::Stop | ServiceAction::Restart) {
         ENDED.store(k3sup_rs_executor::files::unix_ms() / 1000, Ordering::Relaxed);
@@ -213,7 +211,7 @@ async fn insist(node: &K3sNode, args: &[&str]) -> Result<(), String> {
 
 /// Removes a member (by its name) with its node: K3s removes the member of a node that is deleted.
 /// What is not there is fine.
-pub(crate) async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
+pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
     let failed = |why: String| HostError::other(format!("cannot remove member {member}: {why}"));
     let nodes = all_nodes(node).await.map_err(failed)?;
     let Some(name) = view::owner(member, &nodes) else {

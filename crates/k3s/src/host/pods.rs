@@ -36,7 +36,7 @@ const DELETE_ATTEMPTS: usize = 3;
 /// Answers [`k3sup_rs_cluster::protocol::Read::K3sSandboxFailures`]; `None` if the API does not answer.
 ///
 /// This is only a suspicion: the cause may be in the pod, such as a missing runtime class.
-pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
+pub async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
     let pods = api::get(server, PENDING_PODS).await.ok()?;
     let waiting: Vec<&Json> = items(&pods).filter(|pod| !has_sandbox(pod)).collect();
     if waiting.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
 }
 
 /// Carries out [`k3sup_rs_cluster::protocol::Change::ProbeK3sPods`].
-pub(crate) async fn probe(
+pub async fn probe(
     server: &K3sNode,
     targets: Vec<String>,
     timeout_ms: u64,

@@ -25,7 +25,7 @@ const BOOTSTRAP_END: &str = "/bootstrap0";
 const LOCAL: &str = "https://127.0.0.1:2379";
 
 /// Returns the files of the client certificate that K3s's API server uses for etcd.
-pub(crate) fn tls_files(data_dir: &str) -> TlsFiles {
+pub fn tls_files(data_dir: &str) -> TlsFiles {
     let dir = Path::new(data_dir).join("server/tls/etcd");
     let file = |name: &str| dir.join(name);
     TlsFiles { ca: file("server-ca.crt"), cert: file("client.crt"), key: file("client.key") }

@@ -31,7 +31,7 @@ const SETTLING: Duration = Duration::from_secs(1);
 
 /// To [`k3sup_rs_cluster::protocol::Read::K3sTokenHash`]: what the store says; without an etcd on this server,
 /// what K3s keeps on its disk.
-pub(crate) async fn hash(data_dir: &str) -> HostResult<String> {
+pub async fn hash(data_dir: &str) -> HostResult<String> {
     let there = |path: &str| Path::new(data_dir).join(path).exists();
     if !there("server/db/etcd/member") || !there("server/tls/etcd/client.crt") {
         return Ok(short_hash(&kept(data_dir)?));
@@ -52,7 +52,7 @@ pub(crate) async fn hash(data_dir: &str) -> HostResult<String> {
 }
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::RotateK3sToken`].
-pub(crate) async fn rotate(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
+pub async fn rotate(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
     put(data_dir, supervisor, new).await?;
     tokio::time::sleep(SETTLING).await;
     if hash(data_dir).await? == short_hash(new) {

@@ -6,11 +6,12 @@
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
-use k3sup_rs_runner::Run;
-use k3sup_rs_runner::address::Place;
 use k3sup_rs_distribution::settings::said;
-use k3sup_rs_runner::host::HostRun;
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_distribution::{RunHost, RunState};
+
+use super::ReleasePlanner;
 
 /// The first release whose kubelet refuses cgroup v1 by default.
 const FIRST_REFUSING: &str = "v1.35.0";
@@ -22,7 +23,7 @@ const SEARCH_TIMEOUT_MS: u64 = 30_000;
 const INVENTORY_SETTINGS: &str =
     "[(config | default({}))['kubelet-arg'] | default([]), kubelet_config | default({})] | to_json";
 
-impl Run<'_> {
+impl ReleasePlanner<'_> {
     /// Checks every host whose K3s crosses 1.35 in this run. `applies_settings` says whether the
     /// run also writes the inventory's settings; otherwise only those on the host count.
     ///
@@ -33,20 +34,20 @@ impl Run<'_> {
         applies_settings: bool,
     ) -> Result<(), Failure> {
         let search = |host| self.cgroup_v1_upgrade(host).map(settings_search).into_iter().collect();
-        let searches: Vec<Vec<Read>> = self.hosts.iter().map(search).collect();
+        let searches: Vec<Vec<Read>> = self.run.hosts().into_iter().map(search).collect();
         if searches.iter().all(Vec::is_empty) {
             return Ok(());
         }
-        self.read_all(searches).await;
-        let is_refused = |host: &&HostRun| {
-            let Some(place) = self.cgroup_v1_upgrade(host) else { return false };
-            let mut settings = installed_settings(host, place);
+        self.run.read_hosts(searches).await;
+        let is_refused = |host: &RunHost<'_>| {
+            let Some(layout) = self.cgroup_v1_upgrade(*host) else { return false };
+            let mut settings = installed_settings(self.run, host.name, layout);
             if applies_settings {
-                settings.extend(said(&self.context.engine, &host.fleet.vars, INVENTORY_SETTINGS));
+                settings.extend(said(self.run.engine(), host.inventory_vars, INVENTORY_SETTINGS));
             }
             !settings.iter().any(|text| accepts_cgroup_v1(text))
         };
-        let refused: Vec<&str> = self.hosts.iter().filter(is_refused).map(HostRun::name).collect();
+        let refused: Vec<&str> = self.run.hosts().into_iter().filter(is_refused).map(|host| host.name).collect();
         if refused.is_empty() {
             return Ok(());
         }
@@ -63,23 +64,21 @@ impl Run<'_> {
     }
 
     /// Returns the node of `host` if it has a kubelet on cgroup v1 that crosses 1.35 in this run.
-    fn cgroup_v1_upgrade(&self, host: &HostRun) -> Option<&Place> {
-        host.facts()?.cgroups.filter(|cgroups| cgroups.version == 1)?;
-        let place = self.cluster.places.get(host.name())?;
-        place.k3s.as_ref().filter(|node| node.has_kubelet)?;
-        let Var::Plain(source) = self.cluster.more_vars.get(host.name())?.get("k3s_source")? else {
+    fn cgroup_v1_upgrade<'h>(&self, host: RunHost<'h>) -> Option<&'h Layout> {
+        host.facts?.cgroups.filter(|cgroups| cgroups.version == 1)?;
+        host.k3s.filter(|node| node.has_kubelet)?;
+        let Var::Plain(source) = self.run.prepared_var(host.name, "k3s_source")? else {
             return None;
         };
         let target = Version::parse(source.get("version")?.as_str()?)?;
-        let current = Version::parse(&self.current_k3s(host.name())?)?;
+        let current = Version::parse(&self.current_k3s(host.name)?)?;
         let first_refusing = Version::parse(FIRST_REFUSING)?;
-        (current < first_refusing && target >= first_refusing).then_some(place)
+        (current < first_refusing && target >= first_refusing).then_some(host.layout?)
     }
 }
 
 /// Returns the read that finds the setting in K3s's and the kubelet's configuration files.
-fn settings_search(place: &Place) -> Read {
-    let layout = &place.layout;
+fn settings_search(layout: &Layout) -> Read {
     let mut argv = ["grep", "-rhsiE", "fail-?cgroupv1"].map(str::to_owned).to_vec();
     argv.extend([
         layout.config_file.clone(),
@@ -90,15 +89,15 @@ fn settings_search(place: &Place) -> Read {
 }
 
 /// Returns the result of [`settings_search`] and the kubelet arguments of the host's service.
-fn installed_settings(host: &HostRun, place: &Place) -> Vec<String> {
-    let installations = host.facts().into_iter().flat_map(|facts| &facts.k3s);
-    let own = installations.filter(|installed| installed.service == place.layout.service);
+fn installed_settings(run: &dyn RunState, host: &str, layout: &Layout) -> Vec<String> {
+    let installations = run.host(host).and_then(|host| host.facts).into_iter().flat_map(|facts| &facts.k3s);
+    let own = installations.filter(|installed| installed.service == layout.service);
     let mut settings: Vec<String> = own
         .filter_map(|installed| installed.settings.get("kubelet-arg"))
         .flatten()
         .cloned()
         .collect();
-    if let Some(Observed::Output(found)) = host.world.peek(&settings_search(place)) {
+    if let Some(Observed::Output(found)) = run.observed(host, &settings_search(layout)) {
         settings.push(String::from_utf8_lossy(&found.stdout).into_owned());
     }
     settings

@@ -13,11 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json, json};
 
-use k3sup_rs_runner::Run;
 use crate::node::said_role;
-use k3sup_rs_runner::library::{Found, Library};
-use k3sup_rs_runner::vars::PlayVars;
-use crate::flags;
+use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{Distribution, Role, kept};
 use k3sup_rs_cluster::snapshots::endpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -27,29 +24,8 @@ pub use source::{Named, k3s_named, k3s_newest};
 use source::{Said, Sources};
 pub use supervisor::k3s_supervisor;
 use versions::Choice;
-pub use versions::k3s_versions;
-
-/// The playbook `name` for `distribution`. K3s has its own ones, beside the others in `k3s/`; a
-/// built-in playbook that is only for the embedded node is refused.
-pub(super) fn playbook(
-    library: &Library,
-    distribution: Distribution,
-    name: &str,
-) -> Result<Found, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-    if distribution == Distribution::Embedded || library.is_ones_own() {
-        return library.playbook(name).map_err(bad);
-    }
-    if let Ok(found) = library.playbook(&format!("k3s/{name}")) {
-        return Ok(found);
-    }
-    let found = library.playbook(name).map_err(bad)?;
-    if found.origin == "built in" {
-        let why = format!("{name} is not there for `distribution: k3s`");
-        return Err(bad(why).hint("there are site.yml (`up`) and reset.yml (`reset`)"));
-    }
-    Ok(found)
-}
+pub use versions::planned_versions;
+use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
 
 const K3S: Distribution = Distribution::K3s;
 
@@ -72,53 +48,59 @@ struct Host {
     supervisor: Option<String>,
 }
 
-impl Run<'_> {
+/// Validates the K3s settings of a run's hosts, and chooses the release for each.
+pub(crate) struct ReleasePlanner<'a> {
+    run: &'a mut dyn RunState,
+}
+
+impl<'a> ReleasePlanner<'a> {
+    pub(crate) fn new(run: &'a mut dyn RunState) -> Self {
+        Self { run }
+    }
+
+    /// Returns whether the cluster's data is in an external datastore.
+    fn uses_external_datastore(&self, hosts: &[Host]) -> bool {
+        let has_endpoint = |host: &Host| host.role == Role::Server && !host.endpoint.is_empty();
+        hosts.iter().any(has_endpoint) || self.has_datastore()
+    }
+
     /// Looks at the settings of all hosts whose facts are known, and gives each the variables
     /// `k3s_config` and `k3s_source`.
     ///
-    /// Settings that servers do not share are kept for who asks: [`Run::refuse_k3s_differences`].
-    ///
     /// # Errors
     /// Settings that `config` may not have; no K3s to be had.
-    pub(super) async fn prepare_k3s(&mut self) -> Result<(), Failure> {
-        if self.fleet.distribution != Distribution::K3s {
-            return Ok(());
-        }
+    pub(crate) async fn prepare_k3s(&mut self, installs: bool) -> Result<Preparation, Failure> {
         let hosts = self.k3s_hosts()?;
         check(&hosts)?;
         let new_settings: BTreeSet<&String> =
             hosts.iter().flat_map(|host| &host.new_settings).collect();
         for warning in new_settings.iter().filter_map(|name| flags::unknown_setting_warning(name)) {
-            self.context.warn(warning);
+            self.run.warn(warning);
         }
-        self.cluster.differences = differences(&hosts);
-        let has_endpoint = |host: &Host| host.role == Role::Server && !host.endpoint.is_empty();
-        self.cluster.external = hosts.iter().any(has_endpoint) || self.has_datastore();
-        let mut sources = Sources::new(self.context.options.check);
+        let external = self.uses_external_datastore(&hosts);
+        let mut preparation = Preparation {
+            differences: differences(&hosts),
+            has_external_datastore: external,
+            hosts: Vec::new(),
+        };
+        let mut sources = Sources::new(self.run.is_check_mode());
         // Where nobody installs K3s it does not have to be there.
-        let choices = if self.installs {
+        let choices = if installs {
             let choices = self.choose_k3s(&hosts, &mut sources).await?;
-            self.judge_k3s(&hosts, &choices)?;
+            self.judge_k3s(&hosts, &choices, external)?;
             choices
         } else {
             Vec::new()
         };
         let mut choices = choices.into_iter();
         for host in hosts {
-            let mut place = self.cluster.places.get_mut(&host.name);
-            if let (Some(place), Some(supervisor)) = (&mut place, host.supervisor) {
-                place.supervisor = supervisor;
-            }
-            if let Some(node) = place.and_then(|place| place.k3s.as_mut()) {
-                node.has_kubelet &= host.config.get("disable-agent") != Some(&Json::Bool(true));
-            }
             let mut config = flags::of_role(host.role, &host.config);
             endpoint::settle(&mut config);
             let config = Json::Object(config);
             let mut vars =
                 BTreeMap::from([("k3s_config".to_owned(), Var::data(config, host.secret))]);
             vars.insert("k3s_datastore".to_owned(), Var::Plain(host.datastore));
-            vars.insert("k3s_external".to_owned(), Var::Plain(self.cluster.external.into()));
+            vars.insert("k3s_external".to_owned(), Var::Plain(external.into()));
             vars.extend(host.installed);
             let is_unknown = |name: &&String| flags::unknown_setting_warning(name).is_some();
             let unknown: Vec<&String> = host.new_settings.iter().filter(is_unknown).collect();
@@ -128,50 +110,42 @@ impl Run<'_> {
                 let source = sources.resolve(&host.said, &host.architecture, &choice).await?;
                 let is_empty = |key: &str| source.get(key).is_none_or(|value| value == "");
                 if !matches!(choice, Choice::Stays(_)) && is_empty("binary") && is_empty("url") {
-                    self.context.warn(format!("{}: a run would download K3s first", host.name));
+                    self.run.warn(format!("{}: a run would download K3s first", host.name));
                 }
                 vars.insert("k3s_source".to_owned(), Var::Plain(source));
             }
-            self.cluster.more_vars.entry(host.name).or_default().extend(vars);
+            preparation.hosts.push(HostPreparation {
+                disables_kubelet: host.config.get("disable-agent") == Some(&Json::Bool(true)),
+                name: host.name,
+                supervisor: host.supervisor,
+                vars,
+            });
         }
-        Ok(())
-    }
-
-    /// Refuses what [`Run::prepare_k3s`] found different on servers.
-    pub(super) fn refuse_k3s_differences(&self) -> Result<(), Failure> {
-        match self.cluster.differences.as_slice() {
-            [] => Ok(()),
-            differences => Err(refused(differences)),
-        }
+        Ok(preparation)
     }
 
     /// Whether any server has an external datastore by the inventory, also when nothing is known of
     /// it because it is away.
     fn has_datastore(&self) -> bool {
-        let no_play = PlayVars::default();
-        let scope = self.scope(&no_play);
-        self.hosts.iter().filter(|host| host.fleet.role == Some(Role::Server)).any(|host| {
-            let vars = scope.task(host, &Map::new(), BTreeMap::new());
-            let said = value(&self.context.engine, &vars, "datastore_endpoint | default('')");
+        let hosts = self.run.hosts_with_vars().into_iter();
+        hosts.filter(|(host, _)| host.role == Some(Role::Server)).any(|(_, vars)| {
+            let said = value(self.run.engine(), &vars, "datastore_endpoint | default('')");
             // What cannot be told before the host answers is told when it does.
             said.is_ok_and(|(endpoint, _)| endpoint.as_str().is_some_and(|text| !text.is_empty()))
         })
     }
 
     fn k3s_hosts(&self) -> Result<Vec<Host>, Failure> {
-        let no_play = PlayVars::default();
-        let scope = self.scope(&no_play);
-        let engine = &self.context.engine;
+        let engine = self.run.engine();
         let mut hosts = Vec::new();
-        for host in &self.hosts {
+        for (host, vars) in self.run.hosts_with_vars() {
             let (Some(facts), Some(role @ (Role::Server | Role::Agent))) =
-                (host.facts(), host.fleet.role)
+                (host.facts, host.role)
             else {
                 continue;
             };
-            let vars = scope.task(host, &Map::new(), BTreeMap::new());
             let bad =
-                |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name()));
+                |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name));
             let (config, secret) = value(engine, &vars, "config | default({})").map_err(bad)?;
             let Json::Object(mut config) = config else {
                 return Err(bad("`config` must be a mapping of K3s's settings".to_owned()));
@@ -197,7 +171,7 @@ impl Run<'_> {
                 value(engine, &vars, &expression).map(|(value, _)| value)
             };
             hosts.push(Host {
-                name: host.name().to_owned(),
+                name: host.name.to_owned(),
                 role,
                 new_settings: new_settings(role, &config, facts),
                 supervisor: (role == Role::Server)
@@ -333,21 +307,4 @@ mod tests {
         assert!(check(&alike).is_ok() && differences(&alike).is_empty());
     }
 
-    #[test]
-    fn playbooks_that_are_only_for_the_embedded_node_are_refused() {
-        let library = Library::built_in();
-        let of = |name| playbook(&library, Distribution::K3s, name);
-        assert_eq!(of("site.yml").unwrap().file.name, "playbooks/k3s/site.yml");
-        assert_eq!(of("reset.yml").unwrap().file.name, "playbooks/k3s/reset.yml");
-        assert_eq!(of("remove-node.yml").unwrap().file.name, "playbooks/k3s/remove-node.yml");
-        assert!(of("no-such.yml").is_err());
-        let embedded = playbook(&library, Distribution::Embedded, "site.yml").unwrap();
-        assert_eq!(embedded.file.name, "playbooks/site.yml");
-
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("site.yml"), "[]").unwrap();
-        let own = Library::new(Some(dir.path()), dir.path()).of_ones_own();
-        let found = playbook(&own, Distribution::K3s, "site.yml").unwrap();
-        assert_eq!((found.file.text.as_str(), found.replaces), ("[]", false));
-    }
 }

@@ -3,19 +3,16 @@
 
 use serde_json::Value as Json;
 
-use super::Host;
+use super::{Host, ReleasePlanner};
+use crate::K3sReads;
+use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
 use super::source::{Named, Sources};
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, Store, Version, is_newer};
 use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
-use k3sup_rs_runner::address::Place;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::host::HostRun;
-use k3sup_rs_runner::{Job, Run};
 use k3sup_rs_ansible::template::Var;
 
 /// How long a K3s may take to say its version, in milliseconds.
@@ -74,8 +71,8 @@ impl Found {
 }
 
 /// What the program of the node at `place` is asked.
-fn question(place: &Place) -> Read {
-    let argv = vec![place.layout.binary.clone(), "--version".to_owned()];
+fn question(layout: &Layout) -> Read {
+    let argv = vec![layout.binary.clone(), "--version".to_owned()];
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_MS, ..CommandSpec::default() })
 }
 
@@ -84,18 +81,19 @@ fn question(place: &Place) -> Read {
 ///
 /// # Errors
 /// The settings are wrong, or there is no K3s to be had.
-pub async fn k3s_versions(
-    job: Job<'_>,
-    sink: &mut dyn EventSink,
-) -> Result<(Store, Vec<NodeVersion>), Failure> {
-    let mut run = Run::new(job, sink)?;
-    run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await?;
-    let hosts = run.k3s_hosts()?;
-    let choices = run.choose_k3s(&hosts, &mut Sources::new(true)).await?;
-    Ok((run.k3s_store(), run.node_versions(&hosts, &choices)))
+pub async fn planned_versions(run: &mut dyn RunState) -> Result<(Store, Vec<NodeVersion>), Failure> {
+    let mut planner = ReleasePlanner::new(run);
+    let hosts = planner.k3s_hosts()?;
+    let external = planner.uses_external_datastore(&hosts);
+    let choices = planner.choose_k3s(&hosts, &mut Sources::new(true)).await?;
+    Ok((planner.k3s_store(external), planner.node_versions(&hosts, &choices)))
 }
 
-impl Run<'_> {
+fn node_reads(host: RunHost<'_>) -> Option<K3sReads<'_>> {
+    Some(K3sReads { layout: host.layout?, node: host.k3s? })
+}
+
+impl ReleasePlanner<'_> {
     /// What becomes of the K3s of each of `hosts`.
     pub(super) async fn choose_k3s(
         &mut self,
@@ -110,7 +108,7 @@ impl Run<'_> {
             servers.filter_map(|(_, found)| found.runs()).min_by_key(|text| Version::parse(text));
         let mut choices = Vec::new();
         for (host, found) in hosts.iter().zip(&found) {
-            if self.hosts.iter().any(|run| run.name() == host.name && run.witness) {
+            if self.run.host(&host.name).is_some_and(|host| host.is_read_only) {
                 choices.push(Choice::Stays(found.runs().map(str::to_owned)));
                 continue;
             }
@@ -132,7 +130,7 @@ impl Run<'_> {
     /// Returns whether the host `name` keeps its K3s whatever the inventory names. `replace` and
     /// `remove` set `k3s_install_on` to the hosts that join, which are the only ones to get a K3s.
     fn keeps_k3s(&self, name: &str) -> bool {
-        match self.fleet.extra.get("k3s_install_on") {
+        match self.run.extra_var("k3s_install_on") {
             Some(Var::Plain(Json::Array(joining))) => !joining.iter().any(|host| host == name),
             _ => false,
         }
@@ -142,20 +140,20 @@ impl Run<'_> {
     ///
     /// # Errors
     /// One may not follow another: nothing was touched.
-    pub(super) fn judge_k3s(&self, hosts: &[Host], choices: &[Choice]) -> Result<(), Failure> {
+    pub(super) fn judge_k3s(&self, hosts: &[Host], choices: &[Choice], external: bool) -> Result<(), Failure> {
         // What a part of a restore puts there was judged before the cluster was stopped.
-        if self.context.options.past_fence {
+        if self.run.is_past_fence() {
             return Ok(());
         }
         let versions = self.node_versions(hosts, choices);
-        if let Err(finding) = skew::judge(self.k3s_store(), &versions) {
-            return self.refuse(&[finding]);
+        if let Err(finding) = skew::judge(self.k3s_store(external), &versions) {
+            return self.run.refuse_run(finding);
         }
         for node in &versions {
             if let (Some(now), Some(to)) = (&node.now, &node.to)
                 && is_newer(now, to)
             {
-                self.context.warn(format!(
+                self.run.warn(format!(
                     "{}: K3s goes back from {now} to {to}, which is named",
                     node.node
                 ));
@@ -172,9 +170,9 @@ impl Run<'_> {
             now: self.found(&host.name).runs().map(str::to_owned),
             to: choice.version().map(str::to_owned),
         });
-        let nodes = self.best_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
+        let nodes = self.run.cluster_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
         let is_other =
-            |name: &str| !hosts.iter().any(|host| self.cluster.node_name(&host.name) == name);
+            |name: &str| !hosts.iter().any(|host| self.node_name(&host.name) == name);
         let others = nodes.iter().filter(|node| node.ready && is_other(&node.name));
         let others = others.map(|node| NodeVersion {
             node: node.name.clone(),
@@ -187,27 +185,28 @@ impl Run<'_> {
 
     /// Reads what the cluster says of its nodes. Where it says nothing, the host's program is asked.
     async fn look_at_versions(&mut self) {
-        let reads = |host: &HostRun| {
-            self.cluster.places.get(host.name()).map(|place| place.reads().to_vec())
+        let state_reads = |host: RunHost<'_>| {
+            node_reads(host).map(|reads| vec![reads.disk(), reads.cluster()]).unwrap_or_default()
         };
-        let reads = self.hosts.iter().map(|host| reads(host).unwrap_or_default()).collect();
-        self.read_all(reads).await;
-        let questions = self.hosts.iter().map(|host| {
-            let place = self.cluster.places.get(host.name());
-            place
-                .filter(|_| self.running(host.name()).is_none())
-                .map(question)
-                .into_iter()
-                .collect()
-        });
-        let questions = questions.collect();
-        self.read_all(questions).await;
+        let reads = self.run.hosts().into_iter().map(state_reads).collect();
+        self.run.read_hosts(reads).await;
+        let version_reads = |host: RunHost<'_>| {
+            let layout = host.layout.filter(|_| self.running(host.name).is_none());
+            layout.map(question).into_iter().collect()
+        };
+        let reads = self.run.hosts().into_iter().map(version_reads).collect();
+        self.run.read_hosts(reads).await;
+    }
+
+    /// Returns the name of the node on `host`.
+    fn node_name<'n>(&'n self, host: &'n str) -> &'n str {
+        self.run.host(host).and_then(|host| host.k3s).map_or(host, |node| node.name.as_str())
     }
 
     /// Returns the node of the host `name`. An adopted node may have another name than its host.
     fn node_of(&self, name: &str) -> Option<&NodeView> {
-        let node_name = self.cluster.node_name(name);
-        self.best_view()?.nodes.iter().find(|node| node.name == node_name)
+        let node_name = self.node_name(name);
+        self.run.cluster_view()?.nodes.iter().find(|node| node.name == node_name)
     }
 
     /// The version of the node of the host `name` when it is ready: that program runs there.
@@ -222,11 +221,11 @@ impl Run<'_> {
     }
 
     fn found(&self, name: &str) -> Found {
-        let Some(host) = self.hosts.iter().find(|host| host.name() == name) else {
+        let Some(host) = self.run.host(name) else {
             return Found::default();
         };
         let asked =
-            self.cluster.places.get(name).and_then(|place| host.world.peek(&question(place)));
+            host.layout.and_then(|layout| self.run.observed(name, &question(layout)));
         let said = match asked {
             Some(Observed::Output(output)) => k3sup_rs_core::version::of_k3s(&output.stdout),
             _ => None,
@@ -238,27 +237,27 @@ impl Run<'_> {
             // An agent has no data that tells, and nobody to say so while all servers are down.
             is_member: node.is_some()
                 || self.k3s_disk(host).is_some_and(|disk| !disk.removed)
-                || (host.fleet.role == Some(Role::Agent) && self.best_view().is_none()),
+                || (host.role == Some(Role::Agent) && self.run.cluster_view().is_none()),
         }
     }
 
-    fn k3s_disk<'a>(&self, host: &'a HostRun) -> Option<&'a DiskView> {
-        match host.world.peek(&self.cluster.places.get(host.name())?.disk_read()) {
+    fn k3s_disk(&self, host: RunHost<'_>) -> Option<&DiskView> {
+        match self.run.observed(host.name, &node_reads(host)?.disk()) {
             Some(Observed::Disk(disk)) => disk.as_ref(),
             _ => None,
         }
     }
 
     fn has_k3s_data(&self) -> bool {
-        self.hosts.iter().any(|host| self.k3s_disk(host).is_some())
+        self.run.hosts().into_iter().any(|host| self.k3s_disk(host).is_some())
     }
 
     /// What the cluster's data is in.
-    fn k3s_store(&self) -> Store {
-        let mut disks = self.hosts.iter().filter_map(|host| self.k3s_disk(host)).peekable();
+    fn k3s_store(&self, external: bool) -> Store {
+        let mut disks = self.run.hosts().into_iter().filter_map(|host| self.k3s_disk(host)).peekable();
         let is_other =
             disks.peek().is_some() && disks.all(|disk| disk.datastore != Datastore::Etcd);
-        if self.cluster.external || is_other { Store::Other } else { Store::Etcd }
+        if external || is_other { Store::Other } else { Store::Etcd }
     }
 }
 

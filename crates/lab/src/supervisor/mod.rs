@@ -4,7 +4,6 @@
 //! they are ready, starts them again when they end, and answers on a Unix socket: one JSON line in,
 //! one out. What is enabled starts with the host.
 
-pub mod client;
 mod service;
 
 #[cfg(test)]
@@ -14,67 +13,16 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+pub use k3sup_rs_executor::lab::{self as client, Request, Response};
+use k3sup_rs_cluster::protocol::ServiceFacts;
+use k3sup_rs_executor::lab::supervisor_socket;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
 
 use self::service::Service;
 use super::LabError;
-use super::paths::{HostPaths, private_dir, supervisor_socket};
-use k3sup_rs_cluster::protocol::ServiceFacts;
-
-/// What the supervisor is asked.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(tag = "verb", rename_all = "lowercase")]
-pub enum Request {
-    /// Only tell how it is.
-    Status {
-        /// The service.
-        name: String,
-    },
-    /// Start it if it does not run; answers when it is ready or has failed.
-    Start {
-        /// The service.
-        name: String,
-    },
-    /// Stop it if it runs; answers when it has ended.
-    Stop {
-        /// The service.
-        name: String,
-    },
-    /// Stop and start.
-    Restart {
-        /// The service.
-        name: String,
-    },
-    /// Make it read its configuration again.
-    ReloadService {
-        /// The service.
-        name: String,
-    },
-    /// Start it with the host.
-    Enable {
-        /// The service.
-        name: String,
-    },
-    /// Do not start it with the host.
-    Disable {
-        /// The service.
-        name: String,
-    },
-    /// Units are read at each start, so there is nothing to do.
-    Reload,
-}
-
-/// What the supervisor answers.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Response {
-    /// Why it could not be done.
-    pub error: Option<String>,
-    /// How the service is now; `None` after [`Request::Reload`].
-    pub service: Option<ServiceFacts>,
-}
+use super::paths::{HostPaths, private_dir};
 
 /// The supervisor of one host.
 pub(super) struct Supervisor {

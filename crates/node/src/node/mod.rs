@@ -24,7 +24,7 @@ pub mod http;
 pub mod identity;
 pub mod join;
 pub(crate) mod keys;
-pub mod ports;
+pub use k3sup_rs_executor::ports;
 pub mod records;
 pub mod reset;
 pub mod secrets;

@@ -5,9 +5,9 @@ use k3sup_rs_cluster::checks::{HostSeen, PortSeen, SpaceSeen};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::snapshots::SnapshotStanding;
-use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
+use crate::distribution::node_reads;
 use k3sup_rs_ansible::modules::World;
-use k3sup_rs_cluster::protocol::{CommandSpec, Listener, Measure, Measured, MetricsSource, Observed, Read, ServiceFacts};
+use k3sup_rs_cluster::protocol::{CommandSpec, Listener, Measure, Measured, Observed, Read, ServiceFacts};
 use crate::address::Place;
 use crate::host::HostRun;
 
@@ -29,19 +29,8 @@ pub(super) fn certificates(place: &Place) -> Measure {
 }
 
 pub(super) fn metrics(place: &Place, host: &HostRun) -> Measure {
-    if place.k3s.is_some() {
-        // A lab host's loopback address is its node's address.
-        let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
-        let loopback = if is_lab { place.node_ip.as_str() } else { "127.0.0.1" };
-        let authority = format!("{loopback}:{K3S_METRICS_PORT}");
-        return Measure::Metrics(MetricsSource::Plain { authority });
-    }
-    let address = &place.node_ip;
-    let address = if address.contains(':') { format!("[{address}]") } else { address.clone() };
-    Measure::Metrics(MetricsSource::Embedded {
-        data_dir: place.layout.data_dir.clone(),
-        authority: format!("{address}:{CLIENT_PORT}"),
-    })
+    let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
+    Measure::Metrics(node_reads(place).metrics(&place.node_ip, is_lab))
 }
 
 /// All that is asked of `host` in one request.
@@ -64,7 +53,7 @@ pub(super) fn questions(place: Option<&Place>, host: &HostRun, depth: Depth) -> 
     reads.extend([path(&layout.binary), path(&layout.unit_file)]);
     // Only the check of cgroup v1 depends on the version.
     let cgroups = host.facts().and_then(|facts| facts.cgroups);
-    if place.k3s.is_some() && cgroups.is_some_and(|cgroups| cgroups.version == 1) {
+    if node_reads(place).includes_kubernetes() && cgroups.is_some_and(|cgroups| cgroups.version == 1) {
         reads.push(version(place));
     }
     if depth.node {
@@ -87,15 +76,11 @@ fn service(place: &Place) -> Read {
 }
 
 fn log(place: &Place) -> Read {
-    Read::Measure(Measure::NodeLog {
-        service: place.layout.service.clone(),
-        is_k3s: place.k3s.is_some(),
-    })
+    Read::Measure(node_reads(place).service_log())
 }
 
 fn snapshots(place: &Place) -> Option<Read> {
-    let server = place.k3s.as_ref().filter(|node| node.is_server)?;
-    Some(Read::Measure(Measure::K3sSnapshots(server.clone())))
+    node_reads(place).snapshots().map(Read::Measure)
 }
 
 fn version(place: &Place) -> Read {

@@ -10,17 +10,14 @@ mod network;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt as _;
-use serde_json::Value as Json;
 
 use super::Run;
 use super::gather::lost;
 use super::host::HostRun;
 use k3sup_rs_cluster::checks::counters;
 use k3sup_rs_cluster::checks::{ClockSeen, HostSeen, Scene};
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_cluster::safety::Rule;
 use k3sup_rs_ansible::modules::World;
-use k3sup_rs_node::node::config::etcd::differences;
 use k3sup_rs_core::pki::token::Token;
 use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
 
@@ -59,15 +56,6 @@ impl Looked {
 fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// A text, or a list of them.
-fn texts(value: &Json) -> Vec<String> {
-    match value {
-        Json::Array(items) => items.iter().flat_map(texts).collect(),
-        Json::String(text) => vec![text.clone()],
-        _ => Vec::new(),
-    }
 }
 
 impl Run<'_> {
@@ -180,17 +168,9 @@ impl Run<'_> {
     /// Settings that must be equal on all servers and are not. K3s's were compared when the hosts were
     /// gathered.
     pub(super) fn differences(&self) -> Vec<String> {
-        if self.fleet.distribution == Distribution::K3s {
-            return self.cluster.differences.clone();
-        }
-        let servers = self.hosts.iter().filter(|host| host.fleet.role == Some(Role::Server));
-        let settings = servers.map(|host| {
-            let expression = "{{ (config | default({}))['etcd-arg'] | default([]) }}";
-            let said = self.context.engine.evaluate(&Json::from(expression), &host.fleet.vars);
-            (host.name(), said.map(|said| texts(&said.value)).unwrap_or_default())
-        });
-        let settings: Vec<(&str, Vec<String>)> = settings.collect();
-        differences(&settings)
+        let mut differences = self.cluster.differences.clone();
+        differences.extend(self.provisioner().preflight_differences(self));
+        differences
     }
 
     /// What bootstrap-or-join has to say. That a host which is away may have data is left out: it is

@@ -30,7 +30,7 @@ impl SshConfig {
     ///
     /// # Errors
     /// What the files say is wrong, not supported, or goes round in a circle.
-    pub(crate) fn destination(&self, name: &str, given: Options) -> Result<SshTarget, String> {
+    pub fn destination(&self, name: &str, given: Options) -> Result<SshTarget, String> {
         self.hop(name, given, &mut Vec::new())
     }
 

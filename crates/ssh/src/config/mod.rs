@@ -18,16 +18,16 @@ mod words;
 
 use std::path::Path;
 
-pub(crate) use option::Options;
+pub use option::{Options, Proxy};
 use read::{Line, Origin};
-pub(crate) use tokens::{Me, at_home};
+pub use tokens::{Me, at_home};
 
 /// For all users of this machine.
 const SYSTEM_FILE: &str = "/etc/ssh/ssh_config";
 
 /// What the configuration files say.
 #[derive(Clone, Debug)]
-pub(crate) struct SshConfig {
+pub struct SshConfig {
     me: Me,
     /// In order: what is said first counts.
     files: Vec<Vec<Line>>,
@@ -39,7 +39,7 @@ impl SshConfig {
     /// # Errors
     /// A file cannot be read, is writable by others, or a line is not understood: the file, the
     /// line and why.
-    pub(crate) fn read(me: Me, file: Option<&str>) -> Result<Self, String> {
+    pub fn read(me: Me, file: Option<&str>) -> Result<Self, String> {
         let directory = me.home.join(".ssh");
         let own = |private| Origin { directory: &directory, home: &me.home, private };
         let files = match file {

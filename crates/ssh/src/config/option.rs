@@ -11,46 +11,46 @@ use crate::target::Family;
 
 /// What is said about one host. As in OpenSSH the first word counts; only files of keys and certificates add up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Options {
+pub struct Options {
     /// `HostName`, tokens not expanded.
-    pub(crate) host_name: Option<String>,
+    pub host_name: Option<String>,
     /// `User`.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// `Port`.
-    pub(crate) port: Option<u16>,
+    pub port: Option<u16>,
     /// `IdentityFile`, tokens not expanded.
-    pub(crate) identity_files: Vec<String>,
+    pub identity_files: Vec<String>,
     /// `CertificateFile`, tokens not expanded.
-    pub(crate) certificate_files: Vec<String>,
+    pub certificate_files: Vec<String>,
     /// `IdentitiesOnly`.
-    pub(crate) identities_only: Option<bool>,
+    pub identities_only: Option<bool>,
     /// `IdentityAgent`, tokens not expanded.
-    pub(crate) identity_agent: Option<String>,
+    pub identity_agent: Option<String>,
     /// `ProxyJump` or `ProxyCommand`, whichever came first.
-    pub(crate) proxy: Option<Proxy>,
+    pub proxy: Option<Proxy>,
     /// `HostKeyAlias`.
-    pub(crate) host_key_alias: Option<String>,
+    pub host_key_alias: Option<String>,
     /// `UserKnownHostsFile`, tokens not expanded.
-    pub(crate) user_known_hosts: Option<Vec<String>>,
+    pub user_known_hosts: Option<Vec<String>>,
     /// `GlobalKnownHostsFile`.
-    pub(crate) global_known_hosts: Option<Vec<String>>,
+    pub global_known_hosts: Option<Vec<String>>,
     /// `HashKnownHosts`.
-    pub(crate) hash_known_hosts: Option<bool>,
+    pub hash_known_hosts: Option<bool>,
     /// `StrictHostKeyChecking`.
-    pub(crate) strict: Option<HostKeyMode>,
+    pub strict: Option<HostKeyMode>,
     /// `ConnectTimeout`.
-    pub(crate) connect_timeout: Option<Duration>,
+    pub connect_timeout: Option<Duration>,
     /// `AddressFamily`.
-    pub(crate) family: Option<Family>,
+    pub family: Option<Family>,
     /// `Tag`.
-    pub(crate) tag: Option<String>,
+    pub tag: Option<String>,
     /// Where something is asked for that is not supported, and what.
-    pub(crate) refused: Option<String>,
+    pub refused: Option<String>,
 }
 
 /// How a host is reached through others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Proxy {
+pub enum Proxy {
     /// `none`: not at all.
     Direct,
     /// `ProxyJump`, tokens not expanded.
@@ -61,7 +61,7 @@ pub(crate) enum Proxy {
 
 impl Options {
     /// Sets what `keyword` (in lower case) says, unless it was said before. `place` is where.
-    pub(crate) fn set(
+    pub fn set(
         &mut self,
         place: &str,
         keyword: &str,

@@ -4,20 +4,20 @@ use std::path::{Path, PathBuf};
 
 /// Who runs this, and where.
 #[derive(Clone, Debug)]
-pub(crate) struct Me {
+pub struct Me {
     /// Home directory: `%d` and `~`.
-    pub(crate) home: PathBuf,
+    pub home: PathBuf,
     /// Login: `%u`.
-    pub(crate) user: String,
+    pub user: String,
     /// `%i`.
-    pub(crate) uid: u32,
+    pub uid: u32,
     /// This machine's name: `%l`, and `%L` up to the first dot.
-    pub(crate) machine: String,
+    pub machine: String,
 }
 
 impl Me {
     /// Who runs this process. The home directory is `$HOME`'s.
-    pub(crate) fn now() -> Self {
+    pub fn now() -> Self {
         let uid = rustix::process::getuid().as_raw();
         let home = etcetera::home_dir().unwrap_or_else(|_| PathBuf::from("/nonexistent"));
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -100,7 +100,7 @@ fn variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<Strin
 }
 
 /// `~/` is the home directory.
-pub(crate) fn at_home(text: &str, home: &Path) -> PathBuf {
+pub fn at_home(text: &str, home: &Path) -> PathBuf {
     match text.strip_prefix("~/") {
         Some(rest) => home.join(rest),
         None if text == "~" => home.to_owned(),

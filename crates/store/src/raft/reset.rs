@@ -18,7 +18,7 @@ use super::machine::Beside;
 use super::snapfile;
 use super::snapshot::{SnapshotStore, name};
 use super::types::{MemberNode, Membership, Payload, StoredMembership, Vote};
-use k3sup_rs_cluster::restore::LogEnd;
+use k3sup_rs_core::member::LogEnd;
 use crate::store::codec;
 use crate::store::snapshot::SnapshotReader;
 use crate::store::state::State;

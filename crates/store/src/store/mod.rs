@@ -8,7 +8,7 @@ pub mod auth;
 pub mod bolt;
 pub mod checkpoint;
 pub mod codec;
-pub mod fs;
+pub use k3sup_rs_core::fs;
 pub mod lease;
 pub mod mvcc;
 pub mod snapshot;

@@ -16,7 +16,7 @@ pub type Revision = i64;
 /// A lease's number; 0 means none.
 pub type LeaseId = i64;
 
-pub use k3sup_rs_cluster::MemberId;
+pub use k3sup_rs_core::member::MemberId;
 
 /// A cluster's number. Never 0.
 pub type ClusterId = u64;

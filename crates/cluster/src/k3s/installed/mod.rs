@@ -109,7 +109,7 @@ impl Installed {
     }
 
     /// Returns [`Self::arguments`] without the flags of these names, whichever alias they are given by.
-    pub(super) fn arguments_without(&self, names: &[&str]) -> Vec<String> {
+    pub fn arguments_without(&self, names: &[&str]) -> Vec<String> {
         Command::of_words(&self.arguments).words_without(names)
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
-use k3sup_rs_k3s::flags::unknown_setting_warning;
+use super::super::flags::unknown_setting_warning;
 use super::command::{Command, Flag};
 use k3sup_rs_core::yaml;
 

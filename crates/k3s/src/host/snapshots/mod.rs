@@ -14,12 +14,12 @@ use k3sup_rs_cluster::k3s::diagnose::telling_lines;
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_executor::commands;
-use k3sup_rs_executor::serve::blocking;
+use k3sup_rs_executor::blocking;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, SavedSnapshot};
 use command::{Invocation, SupportedFlags};
 use s3::S3Settings;
-pub(crate) use standing::standing;
+pub use standing::standing;
 
 /// How long one call of `k3s etcd-snapshot` may take, with its upload.
 const TIMEOUT_MS: u64 = 900_000;
@@ -28,7 +28,7 @@ const TIMEOUT_MS: u64 = 900_000;
 const ERROR_LINES: usize = 2;
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::SaveK3sSnapshot`].
-pub(crate) async fn save(
+pub async fn save(
     lab_root: Option<&Path>,
     node: &K3sNode,
     base: &str,
@@ -52,7 +52,7 @@ pub(crate) async fn save(
 }
 
 /// Makes [`k3sup_rs_cluster::protocol::Change::DeleteK3sSnapshot`].
-pub(crate) async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> HostResult<()> {
+pub async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> HostResult<()> {
     let command = Subcommand::probe(lab_root, node, "delete").await?;
     let (succeeded, log) = command.run(name, None).await?;
     if succeeded {

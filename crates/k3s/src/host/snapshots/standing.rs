@@ -26,7 +26,7 @@ const GRACE_S: u64 = 600;
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// To [`k3sup_rs_cluster::protocol::Measure::K3sSnapshots`].
-pub(crate) async fn standing(
+pub async fn standing(
     lab_root: Option<&Path>,
     node: &K3sNode,
 ) -> HostResult<Option<SnapshotStanding>> {

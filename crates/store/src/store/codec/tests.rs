@@ -169,7 +169,7 @@ fn a_put_costs_few_bytes_beside_key_and_value() {
 #[test]
 fn nesting_beyond_the_limit_is_refused() {
     let mut txn = Txn::default();
-    for _ in 0..crate::limits::TXN_OPS_MAX {
+    for _ in 0..k3sup_rs_core::limits::TXN_OPS_MAX {
         txn = Txn { success: vec![TxnOp::Txn(txn)], ..Txn::default() };
     }
     assert_eq!(decode(encode(&Command::Txn(txn))), Err(CodecError::Depth));

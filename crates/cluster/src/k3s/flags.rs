@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
-use k3sup_rs_cluster::layout::{Duties, Role};
+use crate::layout::{Duties, Role};
 
 /// Settings of servers and agents (k3s `pkg/cli/cmds/agent.go`).
 const NODE: &[&str] = &[

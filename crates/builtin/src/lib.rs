@@ -1,0 +1,13 @@
+//! The built-in node as a distribution: its listeners, playbooks and templates.
+//!
+//! [`BuiltInProvisioner`] serves the playbook runner on the control node. [`host`] runs inside the
+//! executor on a host. The node itself is in `k3sup-rs-node`.
+
+mod files;
+pub mod host;
+mod node;
+mod provisioner;
+
+pub use k3sup_rs_node::node::config::schema::server_keys;
+pub use node::BuiltInReads;
+pub use provisioner::BuiltInProvisioner;

@@ -1,0 +1,93 @@
+//! The listeners of a built-in node, and the reads that observe it.
+
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Measure, MetricsSource, Read};
+use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT, SUPERVISOR_PORT};
+use k3sup_rs_distribution::NodeReads;
+use k3sup_rs_distribution::settings::{bracketed, said};
+
+/// Builds the reads that observe a built-in node.
+pub struct BuiltInReads<'a> {
+    /// The node's paths.
+    pub layout: &'a Layout,
+    /// The `address:port` of the supervisor, or of an agent's health endpoint.
+    pub supervisor: &'a str,
+}
+
+impl NodeReads for BuiltInReads<'_> {
+    fn disk(&self) -> Read {
+        Read::Disk { data_dir: self.layout.data_dir.clone() }
+    }
+
+    fn log_end(&self) -> Read {
+        Read::LogEnd { data_dir: self.layout.data_dir.clone() }
+    }
+
+    fn cluster(&self) -> Read {
+        Read::Cluster { data_dir: self.layout.data_dir.clone(), supervisor: self.supervisor.to_owned() }
+    }
+
+    fn ready(&self, timeout_ms: u64) -> Read {
+        Read::Ready { data_dir: self.layout.data_dir.clone(), supervisor: self.supervisor.to_owned(), timeout_ms }
+    }
+
+    fn metrics(&self, node_ip: &str, _: bool) -> MetricsSource {
+        MetricsSource::Embedded {
+            data_dir: self.layout.data_dir.clone(),
+            authority: format!("{}:{CLIENT_PORT}", bracketed(node_ip)),
+        }
+    }
+
+    fn service_log(&self) -> Measure {
+        Measure::NodeLog { service: self.layout.service.clone(), is_k3s: false }
+    }
+
+    fn snapshots(&self) -> Option<Measure> {
+        None
+    }
+
+    fn includes_kubernetes(&self) -> bool {
+        false
+    }
+}
+
+/// What a node listens on: as [`k3sup_rs_node::node::config`] and the templates of its configuration say.
+pub(crate) fn listens(
+    engine: &Engine,
+    vars: &Vars,
+    role: Role,
+    is_lab: bool,
+    node_ip: &str,
+) -> Vec<(String, u16)> {
+    let set = |key: &str| said(engine, vars, &format!("(config | default({{}}))['{key}']"));
+    let port =
+        |key: &str, default: u16| set(key).and_then(|port| port.parse().ok()).unwrap_or(default);
+    let bind = set("bind-address").or_else(|| is_lab.then(|| node_ip.to_owned()));
+    let at = |address: &str, port: u16| (address.to_owned(), port);
+    match role {
+        Role::LoadBalancer => Vec::new(),
+        Role::Agent => {
+            let bind = bind.as_deref().unwrap_or("127.0.0.1");
+            let lb = at(bind, port("lb-server-port", AGENT_LB_PORT));
+            let health = at(if is_lab { bind } else { "127.0.0.1" }, AGENT_HEALTH_PORT);
+            vec![lb, at(bind, CLIENT_PORT), health]
+        }
+        Role::Server => {
+            let supervisor = port("https-listen-port", SUPERVISOR_PORT);
+            match bind.as_deref() {
+                Some(bind) if bind != "0.0.0.0" && bind != "::" => {
+                    vec![at(bind, supervisor), at(bind, CLIENT_PORT), at(bind, PEER_PORT)]
+                }
+                any => vec![
+                    at(any.unwrap_or("0.0.0.0"), supervisor),
+                    at(node_ip, CLIENT_PORT),
+                    at("127.0.0.1", CLIENT_PORT),
+                    at(node_ip, PEER_PORT),
+                    at("127.0.0.1", PEER_PORT),
+                ],
+            }
+        }
+    }
+}
+

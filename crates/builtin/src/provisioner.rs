@@ -1,0 +1,88 @@
+//! The built-in node's implementation of the playbook runner's interface.
+
+use std::future::ready;
+
+use futures::future::LocalBoxFuture;
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::layout::{Duties, K3sNode, Role};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::{Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup};
+use k3sup_rs_node::node::config::etcd::differences;
+use serde_json::Value as Json;
+
+use crate::{files, node};
+
+/// The node logs little, so its last lines hold the cause of a failure.
+const LOG_LINES: u32 = 20;
+
+/// Provisions the built-in node.
+#[derive(Debug)]
+pub struct BuiltInProvisioner;
+
+impl Provisioner for BuiltInProvisioner {
+    fn files(&self) -> Files {
+        files::FILES
+    }
+
+    fn playbook_folder(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn release_variable(&self) -> Option<&'static str> {
+        // The node is this program, so there is no release to choose.
+        None
+    }
+
+    fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
+        let is_lab = node.facts.lab_root.is_some();
+        node::listens(node.engine, node.vars, node.role, is_lab, node.node_ip)
+    }
+
+    fn k3s_node(&self, _: NodeInputs<'_>) -> Option<K3sNode> {
+        None
+    }
+
+    fn duties(&self, _: &Engine, _: &Vars) -> Duties {
+        Duties::default()
+    }
+
+    fn firewall_needs(&self, _: SettingLookup<'_>) -> Result<FirewallNeeds, String> {
+        Ok(FirewallNeeds::default())
+    }
+
+    fn log_lines(&self) -> u32 {
+        LOG_LINES
+    }
+
+    fn explain_log(&self, _: &str, _: &str) -> Option<String> {
+        None
+    }
+
+    fn prepare<'a>(&self, _: &'a mut dyn RunState, _: bool) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
+        Box::pin(ready(Ok(Preparation::default())))
+    }
+
+    fn check_release<'a>(&self, _: &'a mut dyn RunState, _: bool) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn preflight_differences(&self, run: &dyn RunState) -> Vec<String> {
+        let expression = Json::from("{{ (config | default({}))['etcd-arg'] | default([]) }}");
+        let servers = run.hosts().into_iter().filter(|host| host.role == Some(Role::Server));
+        let settings = servers.map(|host| {
+            let args = run.engine().evaluate(&expression, host.inventory_vars);
+            (host.name, args.map(|args| texts(&args.value)).unwrap_or_default())
+        });
+        differences(&settings.collect::<Vec<_>>())
+    }
+}
+
+/// A text, or a list of them.
+fn texts(value: &Json) -> Vec<String> {
+    match value {
+        Json::Array(items) => items.iter().flat_map(texts).collect(),
+        Json::String(text) => vec![text.clone()],
+        _ => Vec::new(),
+    }
+}
+

@@ -1,0 +1,15 @@
+//! The interface between the playbook runner and a distribution (K3s or the built-in node).
+//!
+//! A distribution implements [`Provisioner`] and [`NodeReads`]. The runner implements [`RunState`],
+//! through which a distribution inspects the hosts of a run.
+
+mod files;
+mod node;
+mod provisioner;
+mod run_state;
+pub mod settings;
+
+pub use files::{Files, SHARED_FILES};
+pub use node::{NodeInputs, NodeReads};
+pub use provisioner::{FirewallNeeds, HostPreparation, Preparation, Provisioner, SettingLookup};
+pub use run_state::{RunHost, RunState};

@@ -1,0 +1,51 @@
+//! Describes one node, and the reads that observe it.
+
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Facts, Measure, MetricsSource, Read};
+
+/// The inventory variables and facts that determine where a node listens and what it is called.
+#[derive(Clone, Copy)]
+pub struct NodeInputs<'a> {
+    /// Evaluates the variables.
+    pub engine: &'a Engine,
+    /// The host's variables.
+    pub vars: &'a Vars,
+    /// The host's facts.
+    pub facts: &'a Facts,
+    /// The host's name in the inventory.
+    pub name: &'a str,
+    /// The host's role.
+    pub role: Role,
+    /// The node's address in the cluster.
+    pub node_ip: &'a str,
+    /// The node's paths.
+    pub layout: &'a Layout,
+}
+
+/// Builds the executor's reads that observe one node.
+pub trait NodeReads {
+    /// Reads which cluster the data directory belongs to.
+    fn disk(&self) -> Read;
+
+    /// Reads the position of the last entry in the Raft log.
+    fn log_end(&self) -> Read;
+
+    /// Reads the cluster's state as this node sees it.
+    fn cluster(&self) -> Read;
+
+    /// Waits until the node is ready.
+    fn ready(&self, timeout_ms: u64) -> Read;
+
+    /// Returns the endpoint of the store's metrics.
+    fn metrics(&self, node_ip: &str, is_lab: bool) -> MetricsSource;
+
+    /// Reads the lines of the service's log that may explain a failure.
+    fn service_log(&self) -> Measure;
+
+    /// Reads the age of the newest snapshots, unless [`Self::cluster`] reports it.
+    fn snapshots(&self) -> Option<Measure>;
+
+    /// Returns whether the node can run a kubelet, whose requirements depend on its version.
+    fn includes_kubernetes(&self) -> bool;
+}

@@ -1,0 +1,97 @@
+//! The behaviour in which the distributions differ during a playbook run.
+
+use std::collections::BTreeMap;
+
+use futures::future::LocalBoxFuture;
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::checks::Need;
+use k3sup_rs_cluster::layout::{Duties, K3sNode};
+use k3sup_rs_core::error::Failure;
+
+use crate::{Files, NodeInputs, RunState};
+
+/// Returns the values of one key of a host's `config`.
+pub type SettingLookup<'a> = &'a dyn Fn(&str) -> Result<Vec<String>, String>;
+
+/// Traffic that a firewall must admit in addition to the cluster's fixed ports.
+#[derive(Debug, Default)]
+pub struct FirewallNeeds {
+    /// Ports that all other nodes must reach.
+    pub ports: Vec<Need>,
+    /// Networks from which all traffic is admitted.
+    pub networks: Vec<String>,
+}
+
+/// The result of validating a cluster's settings.
+#[derive(Default)]
+pub struct Preparation {
+    /// Settings that differ between servers although they must not. They refuse the run.
+    pub differences: Vec<String>,
+    /// The cluster's data is in an external datastore.
+    pub has_external_datastore: bool,
+    /// The results for single hosts.
+    pub hosts: Vec<HostPreparation>,
+}
+
+/// The result of validating one host's settings.
+pub struct HostPreparation {
+    /// The host's name in the inventory.
+    pub name: String,
+    /// The `address:port` of the supervisor, if it is not the default.
+    pub supervisor: Option<String>,
+    /// The settings turn the kubelet off.
+    pub disables_kubelet: bool,
+    /// Variables for the distribution's playbooks.
+    pub vars: BTreeMap<String, Var>,
+}
+
+/// A distribution, as the playbook runner sees it.
+pub trait Provisioner: Sync {
+    /// Returns the distribution's own playbooks and templates.
+    fn files(&self) -> Files;
+
+    /// Returns the folder below `playbooks/` that holds its playbooks, unless that is the top one.
+    fn playbook_folder(&self) -> Option<&'static str>;
+
+    /// Returns the variable by whose use a playbook shows that it installs a release.
+    fn release_variable(&self) -> Option<&'static str>;
+
+    /// Returns the addresses and ports on which a node listens.
+    fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)>;
+
+    /// Returns the K3s node that runs on the host, if the distribution is K3s.
+    fn k3s_node(&self, node: NodeInputs<'_>) -> Option<K3sNode>;
+
+    /// Returns which components a server with these variables runs.
+    fn duties(&self, engine: &Engine, vars: &Vars) -> Duties;
+
+    /// Returns the traffic that a node's settings require its firewall to admit.
+    fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String>;
+
+    /// Returns how many lines of the node's log [`Self::explain_log`] needs.
+    fn log_lines(&self) -> u32;
+
+    /// Explains why `service` failed from its log, or returns `None` to show the log as it is.
+    fn explain_log(&self, service: &str, log: &str) -> Option<String>;
+
+    /// Validates the settings of all reachable hosts before anything is changed.
+    ///
+    /// If the playbook `installs` a release, this also chooses it and fetches it.
+    fn prepare<'a>(
+        &self,
+        run: &'a mut dyn RunState,
+        installs: bool,
+    ) -> LocalBoxFuture<'a, Result<Preparation, Failure>>;
+
+    /// Refuses a release that would not start on its host.
+    ///
+    /// `applies_settings` says whether the run also writes the inventory's settings.
+    fn check_release<'a>(
+        &self,
+        run: &'a mut dyn RunState,
+        applies_settings: bool,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>>;
+
+    /// Returns differences between the servers' settings that only the preflight checks report.
+    fn preflight_differences(&self, run: &dyn RunState) -> Vec<String>;
+}

@@ -1,0 +1,49 @@
+//! Reads a node's addresses and ports from its inventory variables.
+
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use serde_json::{Value as Json, json};
+
+/// A text or number that the inventory says of a host, if it is not empty.
+pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
+    // Most hosts have no such variable, and there may be many hosts.
+    let is_name = expression.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
+    if is_name && vars.get(expression).is_none() {
+        return None;
+    }
+    let template = json!(format!("{{{{ {expression} }}}}"));
+    match engine.evaluate(&template, vars).ok()?.value {
+        Json::String(text) if !text.is_empty() => Some(text),
+        Json::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// The virtual address of load balancers, without its prefix length.
+pub fn said_vip(engine: &Engine, vars: &Vars) -> Option<String> {
+    let vip = said(engine, vars, "loadbalancer_vip")?;
+    Some(vip.split('/').next().unwrap_or_default().to_owned())
+}
+
+/// Returns `address` as the host part of a URL: an IPv6 address is put in brackets.
+pub fn bracketed(address: &str) -> String {
+    if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
+}
+
+/// Port of a server's supervisor.
+pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
+    let port = said(engine, vars, "(config | default({}))['https-listen-port']");
+    port.and_then(|port| port.parse().ok()).unwrap_or(SUPERVISOR_PORT)
+}
+
+/// URL of a supervisor.
+pub fn server_url(address: &str, port: u16) -> String {
+    format!("https://{}:{port}", bracketed(address))
+}
+
+/// Where the inventory says that a host is, for the other hosts.
+pub fn said_address(engine: &Engine, name: &str, vars: &Vars) -> String {
+    let address = said(engine, vars, "node_ip").or_else(|| said(engine, vars, "ansible_host"));
+    address.unwrap_or_else(|| name.to_owned())
+}
+

@@ -1,0 +1,25 @@
+//! The interface through which the executor handles instructions about a cluster node.
+
+use futures::future::BoxFuture;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, Done, Measure, Measured, Observed, Read, ServiceAction};
+
+use crate::Host;
+
+/// Inspects and administers the node that runs on a host.
+///
+/// These instructions need an etcd client and knowledge of a distribution, so they are implemented
+/// outside of this crate.
+pub trait NodeAdmin: Sync {
+    /// Answers a read of the node, its store or its snapshots.
+    fn read(&self, read: Read) -> BoxFuture<'_, HostResult<Observed>>;
+
+    /// Takes a measurement of the node.
+    fn measure<'a>(&self, host: &'a Host, what: Measure) -> BoxFuture<'a, HostResult<Measured>>;
+
+    /// Applies a change to the node, its store or its snapshots.
+    fn change<'a>(&self, host: &'a Host, change: Change) -> BoxFuture<'a, HostResult<Done>>;
+
+    /// Is called before the service `name` is started, stopped or otherwise controlled.
+    fn before_service_action(&self, name: &str, action: ServiceAction);
+}

@@ -1,0 +1,121 @@
+//! The name, components and listeners of a K3s node, and the reads that observe it.
+
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::layout::{Distribution, Duties, K3sNode, Layout, Role, kept};
+use k3sup_rs_cluster::protocol::{Facts, Measure, MetricsSource, Read};
+use k3sup_rs_core::limits::{AGENT_LB_PORT, CLIENT_PORT, K3S_METRICS_PORT, KUBELET_PORT, PEER_PORT};
+use k3sup_rs_distribution::settings::{said, server_port};
+use k3sup_rs_distribution::{NodeInputs, NodeReads};
+use serde_json::{Value as Json, json};
+
+use k3sup_rs_cluster::k3s::flags;
+
+/// Builds the reads that observe a K3s node.
+pub struct K3sReads<'a> {
+    /// The node's paths.
+    pub layout: &'a Layout,
+    /// The node.
+    pub node: &'a K3sNode,
+}
+
+impl NodeReads for K3sReads<'_> {
+    fn disk(&self) -> Read {
+        Read::K3sDisk { data_dir: self.layout.data_dir.clone() }
+    }
+
+    fn log_end(&self) -> Read {
+        Read::K3sLogEnd { data_dir: self.layout.data_dir.clone() }
+    }
+
+    fn cluster(&self) -> Read {
+        Read::K3sCluster { node: self.node.clone() }
+    }
+
+    fn ready(&self, timeout_ms: u64) -> Read {
+        Read::K3sReady { node: self.node.clone(), timeout_ms }
+    }
+
+    fn metrics(&self, node_ip: &str, is_lab: bool) -> MetricsSource {
+        // A lab host's loopback address is its node's address.
+        let loopback = if is_lab { node_ip } else { "127.0.0.1" };
+        MetricsSource::Plain { authority: format!("{loopback}:{K3S_METRICS_PORT}") }
+    }
+
+    fn service_log(&self) -> Measure {
+        Measure::NodeLog { service: self.layout.service.clone(), is_k3s: true }
+    }
+
+    fn snapshots(&self) -> Option<Measure> {
+        self.node.is_server.then(|| Measure::K3sSnapshots(self.node.clone()))
+    }
+
+    fn includes_kubernetes(&self) -> bool {
+        true
+    }
+}
+
+/// Describes the K3s node on a host. An adopted node keeps the name that it has.
+pub(crate) fn describe_node(inputs: NodeInputs<'_>) -> K3sNode {
+    let NodeInputs { engine, vars, facts, name, role, layout, .. } = inputs;
+    let node = match kept(Distribution::K3s, role, facts) {
+        Some(adopted) => K3sNode {
+            has_kubelet: !adopted.is_on("disable-agent"),
+            ..layout.k3s_node(role, &adopted.node_name)
+        },
+        None => layout.k3s_node(role, &name_of_new(name, facts)),
+    };
+    K3sNode { duties: duties(engine, vars), ..node }
+}
+
+/// What a new node is called: as its host in the inventory, or, where that is only an address, as the
+/// host calls itself.
+fn name_of_new(name: &str, facts: &Facts) -> String {
+    let own = facts.k3s.iter().find(|installed| installed.is_own);
+    match own {
+        Some(own) if own.node_name == name => name.to_owned(),
+        _ if name.parse::<std::net::IpAddr>().is_ok() && !facts.hostname.is_empty() => {
+            facts.hostname.to_lowercase()
+        }
+        _ => name.to_owned(),
+    }
+}
+
+/// What a server of K3s's does, by `server_role` and by its settings.
+pub fn duties(engine: &Engine, vars: &Vars) -> Duties {
+    let said = engine.evaluate(&json!("{{ config | default({}) }}"), vars);
+    let config = said.ok().and_then(|said| said.value.as_object().cloned()).unwrap_or_default();
+    let role = said_role(engine, vars);
+    let own = flags::of_server_role(&role).unwrap_or_default().iter();
+    let own = own.map(|key| ((*key).to_owned(), Json::Bool(true)));
+    flags::duties(&config.into_iter().chain(own).collect())
+}
+
+/// The variable `server_role`, or what a server is without it.
+pub(crate) fn said_role(engine: &Engine, vars: &Vars) -> String {
+    said(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
+}
+
+/// Where a K3s node listens, beside the node's own address for the kubelet; a lab's node has none.
+pub(crate) fn k3s_listens(
+    engine: &Engine,
+    vars: &Vars,
+    role: Role,
+    is_lab: bool,
+    node_ip: &str,
+) -> Vec<(String, u16)> {
+    let any = if is_lab { node_ip } else { "0.0.0.0" };
+    let at = |address: &str, port: u16| (address.to_owned(), port);
+    let mut listens = match role {
+        Role::LoadBalancer => Vec::new(),
+        Role::Agent => vec![at("127.0.0.1", AGENT_LB_PORT)],
+        Role::Server => vec![at(any, server_port(engine, vars))],
+    };
+    if role == Role::Server && said(engine, vars, "datastore_endpoint").is_none() {
+        listens.extend([at(node_ip, CLIENT_PORT), at(node_ip, PEER_PORT)]);
+    }
+    if role != Role::LoadBalancer {
+        listens.push(at(any, KUBELET_PORT));
+    }
+    if is_lab && role == Role::Agent { Vec::new() } else { listens }
+}
+

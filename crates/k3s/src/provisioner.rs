@@ -1,0 +1,103 @@
+//! K3s's implementation of the playbook runner's interface.
+
+use futures::future::LocalBoxFuture;
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::checks::Need;
+use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
+use k3sup_rs_cluster::layout::{Duties, K3sNode};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::{Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup};
+
+use crate::prepare::ReleasePlanner;
+use crate::{files, node};
+
+/// The number of log lines that are searched. K3s logs the cause of a failure long before it exits.
+const SEARCHED_LOG_LINES: u32 = 20_000;
+
+/// The number of log lines that are shown.
+const SHOWN_LOG_LINES: usize = 8;
+
+/// K3s's default pod and service networks, by the setting that changes them.
+const DEFAULT_NETWORKS: [(&str, &str); 2] =
+    [("cluster-cidr", "10.42.0.0/16"), ("service-cidr", "10.43.0.0/16")];
+
+/// Provisions K3s.
+#[derive(Debug)]
+pub struct K3sProvisioner;
+
+impl Provisioner for K3sProvisioner {
+    fn files(&self) -> Files {
+        files::FILES
+    }
+
+    fn playbook_folder(&self) -> Option<&'static str> {
+        Some("k3s")
+    }
+
+    fn release_variable(&self) -> Option<&'static str> {
+        Some("k3s_source")
+    }
+
+    fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
+        let is_lab = node.facts.lab_root.is_some();
+        node::k3s_listens(node.engine, node.vars, node.role, is_lab, node.node_ip)
+    }
+
+    fn k3s_node(&self, node: NodeInputs<'_>) -> Option<K3sNode> {
+        Some(node::describe_node(node))
+    }
+
+    fn duties(&self, engine: &Engine, vars: &Vars) -> Duties {
+        node::duties(engine, vars)
+    }
+
+    fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String> {
+        let mut needs = FirewallNeeds::default();
+        if setting("flannel-backend")?.iter().any(|backend| backend == "wireguard-native") {
+            needs.ports.extend([51820, 51821].map(|port| Need { port, udp: true }));
+        }
+        if setting("embedded-registry")?.iter().any(|on| on == "true") {
+            needs.ports.push(Need { port: 5001, udp: false });
+        }
+        for (key, default) in DEFAULT_NETWORKS {
+            let networks = setting(key)?;
+            needs.networks.extend(if networks.is_empty() { vec![default.to_owned()] } else { networks });
+        }
+        Ok(needs)
+    }
+
+    fn log_lines(&self) -> u32 {
+        SEARCHED_LOG_LINES
+    }
+
+    fn explain_log(&self, service: &str, log: &str) -> Option<String> {
+        let lines = telling_lines(log.trim_end(), SHOWN_LOG_LINES);
+        Some(match diagnose(log) {
+            Some(diagnosis) => {
+                format!("{}: {}\nthe log of {service}:\n{lines}", diagnosis.cause, diagnosis.remedy)
+            }
+            None => format!("the log of {service} (no known cause was found):\n{lines}"),
+        })
+    }
+
+    fn prepare<'a>(
+        &self,
+        run: &'a mut dyn RunState,
+        installs: bool,
+    ) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
+        Box::pin(async move { ReleasePlanner::new(run).prepare_k3s(installs).await })
+    }
+
+    fn check_release<'a>(
+        &self,
+        run: &'a mut dyn RunState,
+        applies_settings: bool,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move { ReleasePlanner::new(run).refuse_cgroup_v1(applies_settings).await })
+    }
+
+    fn preflight_differences(&self, _: &dyn RunState) -> Vec<String> {
+        // `prepare` has compared all settings.
+        Vec::new()
+    }
+}
