@@ -1,8 +1,10 @@
-//! The memory allocator, mimalloc, and what a member asks of it: the only unsafe code here.
+//! The mimalloc allocator and the tuning that a member needs. This is the only unsafe code in the
+//! workspace.
 //!
-//! The crate `mimalloc` asks for aligned memory whatever is wanted, and mimalloc 3 then takes the next larger size
-//! for most that fit exactly: 64 bytes for 48, 384 for 320. And mimalloc gives memory back 10 s after it was
-//! freed, and only when it happens to work then: a member that had read its checkpoint kept twice of what it used.
+//! The `mimalloc` crate always requests aligned memory, and mimalloc 3 then uses the next larger
+//! size class for most exact fits: 64 bytes for 48, 384 for 320. mimalloc also returns freed memory
+//! to the OS only after 10 s, and only if it is active at that time: a member that had read its
+//! checkpoint held twice the memory it used.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -11,21 +13,21 @@ use std::time::{Duration, Instant};
 
 use libmimalloc_sys as mi;
 
-/// What all memory is aligned to that is at least as large (mimalloc v3, `include/mimalloc/types.h`,
-/// `MI_MAX_ALIGN_SIZE`).
+/// The alignment that mimalloc guarantees for allocations of at least this size (mimalloc v3,
+/// `include/mimalloc/types.h`, `MI_MAX_ALIGN_SIZE`).
 const ALIGNED_ANYWAY: usize = 16;
 
-/// mimalloc, as the allocator of a program.
+/// A global allocator backed by mimalloc.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator;
 
-/// Whether memory of this size needs no word about how it is aligned.
+/// Returns whether mimalloc's default alignment satisfies `layout`.
 fn is_plain(layout: Layout) -> bool {
     layout.align() <= ALIGNED_ANYWAY && layout.align() <= layout.size()
 }
 
-// SAFETY: mimalloc's functions keep the contract of those of C, which is this one; sizes and alignments
-// are those of a valid layout, and all that is freed comes from the same allocator.
+// SAFETY: mimalloc's functions follow the C allocator contract, which matches this trait's. Sizes
+// and alignments come from a valid layout, and all freed memory came from the same allocator.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
@@ -73,28 +75,29 @@ unsafe impl GlobalAlloc for Allocator {
 /// `mi_option_purge_delay` (mimalloc v3, `include/mimalloc.h`).
 const PURGE_DELAY: c_int = 15;
 
-/// Milliseconds; arenas, where most memory is, take ten times that.
+/// The purge delay in milliseconds. Arenas, which hold most memory, use ten times this value.
 const PURGE_DELAY_MS: c_long = 10;
 
-/// Has freed memory given back soon. Of no effect when another allocator is in use.
+/// Makes mimalloc return freed memory to the OS sooner. Has no effect when another allocator is in
+/// use.
 pub fn spare() {
-    // SAFETY: any thread may set an option at any time; the number is one of mimalloc's, which checks it.
+    // SAFETY: any thread may set an option at any time, and mimalloc validates the option number.
     unsafe { mi::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) }
 }
 
-/// Gives back what this thread and the arenas hold and nobody uses. Takes up to milliseconds: for
-/// after work that needed much memory.
+/// Returns the unused memory of this thread and the arenas to the OS. Can take milliseconds, so
+/// call it after memory-intensive work.
 pub fn give_back() {
-    // SAFETY: it takes no pointer, and any thread may call it at any time.
+    // SAFETY: the function takes no pointer, and any thread may call it at any time.
     unsafe { mi::mi_collect(true) }
 }
 
-/// How often a thread that is about to wait gives back what it holds.
+/// The minimum interval between two releases of memory by an idle thread.
 const REST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// As [`give_back`], at most once a second for each thread: for a thread that is about to wait. What others
-/// have freed of its memory, and pages it may use again, stay with it otherwise: 5 MiB after a load of small
-/// requests.
+/// Calls [`give_back`] at most once a second per thread. Call it before a thread goes idle.
+/// Otherwise the thread retains its reusable pages and the memory that other threads have freed: 5
+/// MiB after a load of small requests.
 pub fn rest() {
     thread_local! {
         static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -118,7 +121,8 @@ mod tests {
             for size in [1, 7, 8, 15, 16, 24, 48, 80, 320, 1000, 5000, 100_000] {
                 let layout = Layout::from_size_align(size, align).unwrap();
                 let larger = Layout::from_size_align(3 * size, align).unwrap();
-                // SAFETY: the layouts are not empty, and each is freed as it was asked for.
+                // SAFETY: the layouts are not empty, and each allocation is freed with its own
+                // layout.
                 unsafe {
                     let plain = Allocator.alloc(layout);
                     assert!(plain.addr().is_multiple_of(align));
@@ -140,7 +144,7 @@ mod tests {
     fn what_fits_exactly_takes_no_more() {
         for size in [32, 48, 80, 112, 320, 1280] {
             let layout = Layout::from_size_align(size, 8).unwrap();
-            // SAFETY: as above; it is not freed before it was looked at.
+            // SAFETY: as above; the memory is inspected before it is freed.
             unsafe {
                 let memory = Allocator.alloc(layout);
                 assert_eq!(mi::mi_usable_size(memory.cast()), size);

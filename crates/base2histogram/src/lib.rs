@@ -1,19 +1,20 @@
-//! Stands in for the crate of this name, in which openraft counts how large its batches are: that one
-//! builds tables for every precision it could count with, 26 MiB, at the first use, and nobody here reads
-//! what is counted (openraft tells it with its feature `runtime-stats` only).
+//! A replacement for the `base2histogram` crate, which openraft uses to record batch sizes. On
+//! first use the original builds 26 MiB of tables for every possible precision, and this project
+//! never reads the counts (openraft exposes them only with its `runtime-stats` feature).
 //!
-//! Has what openraft uses without that feature, under its names. A histogram has one bucket for each power
-//! of two. Knows nothing of Raft.
+//! Provides the API that openraft uses without that feature. A histogram has one bucket per power
+//! of two. Does not depend on Raft.
 
 #![forbid(unsafe_code)]
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Buckets: one for 0, and one for each highest bit.
+/// The number of buckets: one for 0, and one for each position of the highest set bit.
 const BUCKETS: usize = u64::BITS as usize + 1;
 
-/// Counts values by their highest bit. `T` says nothing: the crate this stands in for has slots of it.
+/// Counts values by their highest set bit. `T` is unused: it is the slot type of the original
+/// crate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BUCKETS],
@@ -21,7 +22,7 @@ pub struct Histogram<T = ()> {
 }
 
 impl<T> Histogram<T> {
-    /// Nothing counted yet.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self { counts: [0; BUCKETS], slots: PhantomData }
     }
@@ -31,7 +32,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts `value` so many `times`.
+    /// Counts `value` the given number of `times`.
     pub fn record_n(&mut self, value: u64, times: u64) {
         let bucket = (u64::BITS - value.leading_zeros()) as usize;
         if let Some(count) = self.counts.get_mut(bucket) {
@@ -39,13 +40,13 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// How many values were counted.
+    /// Returns the number of recorded values.
     pub fn total(&self) -> u64 {
         self.counts.iter().fold(0, |sum: u64, count| sum.saturating_add(*count))
     }
 
-    /// The least value of the bucket that the given share of a thousand values is reached in; 0 when there
-    /// are none.
+    /// Returns the lower bound of the bucket that contains the given quantile (in thousandths), or
+    /// 0 if the histogram is empty.
     fn permille(&self, share: u64) -> u64 {
         let wanted = u128::from(self.total()) * u128::from(share);
         let mut seen = 0_u128;
@@ -58,7 +59,7 @@ impl<T> Histogram<T> {
         0
     }
 
-    /// The shares that are usually looked at.
+    /// Returns the common percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total(),
@@ -80,9 +81,9 @@ impl<T> Default for Histogram<T> {
     }
 }
 
-/// Values below which so many percent of all lie.
+/// The percentiles of a histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct PercentileStats {
     pub samples: u64,
     pub p0_1: u64,
@@ -102,17 +103,18 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Histograms by name. openraft draws them with its feature `runtime-stats`, which needs the real crate.
+/// A list of named histograms. openraft draws them with its `runtime-stats` feature, which requires
+/// the original crate.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart(Vec<(String, Histogram)>);
 
 impl AsciiChart {
-    /// None yet.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// With one more.
+    /// Adds a named histogram.
     #[must_use]
     pub fn add(mut self, name: &str, histogram: Histogram) -> Self {
         self.0.push((name.to_owned(), histogram));

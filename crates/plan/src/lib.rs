@@ -1,6 +1,7 @@
-//! The pure half of k3sup-rs: [`inventory`] and [`playbook`] → [`template`] → [`modules`] → [`plan`].
+//! The planning layer of k3sup-rs: [`inventory`] and [`playbook`] → [`template`] → [`modules`] →
+//! [`plan`].
 //!
-//! Nothing here reaches a host, reads a clock or draws a random number.
+//! This crate never connects to a host, reads a clock or generates random numbers.
 
 pub mod inventory;
 pub mod modules;

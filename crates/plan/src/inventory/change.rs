@@ -1,5 +1,5 @@
-//! The inventory as it will be when a person has edited it: without a host, or with a host elsewhere.
-//! Says which lines that is about.
+//! Simulates inventory edits (removing a host, changing its address) and finds the lines that the
+//! user must change.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,25 +8,25 @@ use super::connection::Connection;
 use super::model::Inventory;
 use crate::template::Var;
 
-/// Files of an inventory that are looked through for a name, at most.
+/// The maximum number of inventory files searched for a host name.
 const FILES_MAX: usize = 1_000;
 
-/// Longest file that is looked through, in bytes.
+/// The maximum size of a searched file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A line of the inventory that names a host.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Place {
-    /// The file.
+    /// The path of the file.
     pub file: String,
-    /// The line's number, from 1.
+    /// The 1-based line number.
     pub line: usize,
-    /// The line, without space around it.
+    /// The trimmed text of the line.
     pub text: String,
 }
 
 impl Inventory {
-    /// The inventory without the host called `name`.
+    /// Returns the inventory without the host `name`.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         self.hosts.retain(|host| host.name != name);
@@ -36,36 +36,37 @@ impl Inventory {
         self
     }
 
-    /// The inventory with the host called `name` at another address.
+    /// Returns the inventory with the host `name` at another address.
     ///
     /// # Errors
-    /// Its address in the cluster is set apart from where it is reached, or it is this machine.
+    /// Fails if the host sets `node_ip` separately from its connection address, or uses a local
+    /// connection.
     pub fn moved(mut self, name: &str, address: &str) -> Result<Self, String> {
         let Some(host) = self.hosts.iter_mut().find(|host| host.name == name) else {
             return Err(format!("{name} is not in the inventory"));
         };
         if let Some(mark) = host.marks.get("node_ip") {
             return Err(format!(
-                "{mark}: node_ip of {name} is set: change it there, and ansible_host"
+                "{mark}: {name} sets node_ip: change it there, along with ansible_host"
             ));
         }
         match &mut host.connection {
             Connection::Ssh(ssh) => address.clone_into(&mut ssh.address),
             Connection::Lab { address: at } => {
                 *at = address.parse().map_err(|_| {
-                    format!("{address} is not an address of this machine's loopback")
+                    format!("{address} is not a loopback address")
                 })?;
             }
             Connection::Container(container) => address.clone_into(&mut container.name),
             Connection::Local => {
-                return Err(format!("{name} is this machine and cannot be elsewhere"));
+                return Err(format!("cannot change the address of {name}: it is the control node"));
             }
         }
         host.vars.set("ansible_host", Var::Plain(address.into()));
         Ok(self)
     }
 
-    /// The lines that name the host called `name`. A file that cannot be read has none.
+    /// Returns the lines that mention the host `name`. Unreadable files are skipped.
     pub fn places_of(&self, name: &str) -> Vec<Place> {
         let root = Path::new(&self.file);
         let mut files = Vec::new();
@@ -95,7 +96,7 @@ impl Inventory {
         places
     }
 
-    /// The variables of the command line, with one more.
+    /// Sets an extra variable, as if it had been given on the command line.
     pub fn set_extra(&mut self, name: &str, value: impl Into<serde_json::Value>) {
         let mut extra = self.extra.as_ref().clone();
         extra.insert(name.to_owned(), Var::Plain(value.into()));
@@ -116,7 +117,7 @@ fn files_below(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Whether `line` has `name` as a word of its own, outside a comment.
+/// Returns whether `line` contains `name` as a whole word outside a comment.
 fn names(line: &str, name: &str) -> bool {
     let line = line.split('#').next().unwrap_or_default();
     let word = |each: char| each.is_ascii_alphanumeric() || "-_.".contains(each);

@@ -1,4 +1,4 @@
-//! What cannot be meant, and what is likely wrong.
+//! Validates an inventory: errors for invalid settings, warnings for likely mistakes.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use super::names::node_name_problem;
 use super::resolve::{ROLE_GROUPS, role_group, roles};
 use super::tree::Tree;
 
-/// The name of a cluster without `cluster_name`.
+/// The cluster name when `cluster_name` is not set.
 const CLUSTER_NAME_DEFAULT: &str = "default";
 
-/// Reads the variables that the product itself wants and that must be the same on all hosts.
+/// Reads the cluster-wide variables, which must be the same on all hosts.
 pub(super) fn product(
     inventory: &mut Inventory,
     findings: &mut Vec<Finding>,
@@ -32,7 +32,7 @@ pub(super) fn product(
                 let finding = mark.finding(format!("unknown distribution `{other}`"));
                 findings.push(match did_you_mean(other, ["embedded", "k3s"]) {
                     Some(near) => finding.hint(format!("did you mean `{near}`?")),
-                    None => finding.hint("there are `embedded` and `k3s`"),
+                    None => finding.hint("use `embedded` or `k3s`"),
                 });
             }
         }
@@ -41,12 +41,12 @@ pub(super) fn product(
     if let Some((mark, text)) = common_text(inventory, "cluster_name", findings) {
         match node_name_problem(&text) {
             Some(problem) => {
-                findings.push(mark.finding(format!("`{text}` cannot be a cluster: {problem}")));
+                findings.push(mark.finding(format!("`{text}` is not a valid cluster name: {problem}")));
             }
-            // Many playbooks for Kubernetes call its domain so: `cluster.local`.
+            // Many Kubernetes playbooks use this variable for the cluster domain: `cluster.local`.
             None if text.contains('.') => {
                 let message = format!("`{text}` is a domain, not the name of a cluster");
-                let hint = format!("the cluster is called `{CLUSTER_NAME_DEFAULT}`");
+                let hint = format!("using `{CLUSTER_NAME_DEFAULT}` as the cluster name");
                 warnings.push(mark.finding(message).hint(hint));
             }
             None => inventory.cluster_name = text,
@@ -56,13 +56,13 @@ pub(super) fn product(
         && !text.is_empty()
     {
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-            findings.push(mark.finding("`token`: it has blanks or control characters"));
+            findings.push(mark.finding("`token`: must not contain whitespace or control characters"));
         }
         inventory.token = Some(Secret::new(text));
     }
 }
 
-/// The text of a variable that all hosts must agree on, and where it stands.
+/// Returns the source position and string value of a variable that must be the same on all hosts.
 fn common_text(
     inventory: &Inventory,
     name: &str,
@@ -81,7 +81,7 @@ fn common_text(
             Ok(Json::Number(number)) => number.to_string(),
             Ok(Json::Null) => continue,
             Ok(_) => {
-                findings.push(mark.finding(format!("`{name}`: it must be a text")));
+                findings.push(mark.finding(format!("`{name}`: it must be a string")));
                 return None;
             }
             Err(error) => {
@@ -104,17 +104,17 @@ fn common_text(
     common.map(|(_, mark, text)| (mark, text))
 }
 
-/// Finds names that are likely wrong.
+/// Warns about names that are likely mistakes.
 pub(super) fn variables(inventory: &Inventory, warnings: &mut Vec<Finding>) {
     for host in &inventory.hosts {
         unknown_connection_variables(host, warnings);
         if inventory.groups.contains_key(&host.name) {
-            warnings.push(host.mark.finding(format!("`{}` is a host and a group", host.name)));
+            warnings.push(host.mark.finding(format!("`{}` is both a host and a group", host.name)));
         }
     }
 }
 
-/// Checks each host of a cluster by itself and against the others.
+/// Checks each cluster host, on its own and for conflicts with other hosts.
 pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<Finding>) {
     let mut addresses: BTreeMap<String, &Host> = BTreeMap::new();
     for host in &inventory.hosts {
@@ -131,7 +131,7 @@ pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<Finding>) {
         if role != Role::LoadBalancer
             && let Some(problem) = node_name_problem(&host.name)
         {
-            let message = format!("`{}` cannot be a node's name: {problem}", host.name);
+            let message = format!("`{}` is not a valid node name: {problem}", host.name);
             findings.push(host.mark.finding(message));
         }
         let Some(address) = address(host) else { continue };
@@ -140,7 +140,7 @@ pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<Finding>) {
                 let place =
                     |host: &Host| host.marks.get("ansible_host").unwrap_or(&host.mark).clone();
                 findings.push(place(host).finding(format!(
-                    "host `{}` has the address and port {address} of `{}` on line {}",
+                    "host `{}` has the same address and port ({address}) as `{}` on line {}",
                     host.name,
                     other.name,
                     place(other).line
@@ -153,7 +153,7 @@ pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Where a host is taken to be that names no port.
+/// The port assumed for a host that specifies none.
 const SSH_PORT: u16 = 22;
 
 fn address(host: &Host) -> Option<String> {
@@ -168,14 +168,14 @@ fn address(host: &Host) -> Option<String> {
     }
 }
 
-/// Names that look like connection variables of Ansible and are not read here.
+/// Warns about variables that look like Ansible connection variables but are not supported.
 fn unknown_connection_variables(host: &Host, warnings: &mut Vec<Finding>) {
     for (name, mark) in &host.marks {
         let name = name.as_str();
         if !name.starts_with("ansible_") || KNOWN.contains(&name) || IGNORED.contains(&name) {
             continue;
         }
-        let finding = mark.finding(format!("`{name}` has no meaning here and is ignored"));
+        let finding = mark.finding(format!("`{name}` is not supported and is ignored"));
         warnings.push(match did_you_mean(name, KNOWN) {
             Some(near) => finding.hint(format!("did you mean `{near}`?")),
             None => finding,
@@ -183,7 +183,7 @@ fn unknown_connection_variables(host: &Host, warnings: &mut Vec<Finding>) {
     }
 }
 
-/// Checks the groups that give roles.
+/// Checks the groups that assign roles.
 pub(super) fn groups(
     inventory: &Inventory,
     tree: &Tree,
@@ -199,7 +199,7 @@ pub(super) fn groups(
     match (named, servers.as_slice()) {
         (Some(mark), []) => {
             findings.push(
-                mark.finding("the group of servers has no hosts")
+                mark.finding("the server group has no hosts")
                     .hint("a cluster needs at least one server, three to survive the loss of one"),
             );
         }
@@ -207,10 +207,10 @@ pub(super) fn groups(
             let count = servers.len();
             warnings.push(
                 mark.finding(format!(
-                    "{count} servers survive no more failures than {}",
+                    "{count} servers tolerate no more failures than {}",
                     count - 1
                 ))
-                .hint("an odd number of servers is better"),
+                .hint("use an odd number of servers"),
             );
         }
         _ => {}

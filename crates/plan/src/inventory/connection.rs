@@ -1,4 +1,4 @@
-//! How to reach a host: Ansible's connection variables, typed.
+//! Parses Ansible's connection variables into typed settings.
 
 use std::time::Duration;
 
@@ -10,30 +10,30 @@ use crate::template::{Engine, Vars};
 use super::names::{is_address, is_plain_word};
 use super::ssh_args::{self, SshArgs};
 
-/// How a host is reached.
+/// The connection type and settings of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Connection {
-    /// By SSH.
+    /// An SSH connection.
     Ssh(Ssh),
-    /// It is this machine.
+    /// The host is the control node.
     Local,
-    /// It is a lab host of this machine, with this loopback address; its lab has the cluster's name.
+    /// A lab host on the control node, with a loopback address. The lab has the cluster's name.
     Lab {
-        /// Its own loopback address.
+        /// The host's loopback address.
         address: std::net::IpAddr,
     },
-    /// It is a container that runs.
+    /// A running container.
     Container(Container),
 }
 
-/// A container that is entered by `docker exec` or `podman exec`.
+/// A container accessed with `docker exec` or `podman exec`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
     /// `docker` or `podman`.
     pub program: &'static str,
-    /// Its name (`ansible_host`, else the host's name).
+    /// The container name (`ansible_host`, defaulting to the inventory name).
     pub name: String,
-    /// Who works there (`ansible_user`), else the image's user.
+    /// The user to run as (`ansible_user`, defaulting to the image's user).
     pub user: Option<String>,
 }
 
@@ -44,35 +44,36 @@ pub struct Ssh {
     pub address: String,
     /// Port (`ansible_port`).
     pub port: Option<u16>,
-    /// Login (`ansible_user`).
+    /// The login user (`ansible_user`).
     pub user: Option<String>,
     /// Private key file (`ansible_ssh_private_key_file`), `~` not expanded.
     pub private_key_file: Option<String>,
     /// Password (`ansible_password`).
     pub password: Option<Secret>,
-    /// What is done about host keys (`ansible_host_key_checking`).
+    /// The host key policy (`ansible_host_key_checking`).
     pub host_keys: Option<HostKeys>,
-    /// How long connecting may take (`ansible_ssh_timeout`, in seconds).
+    /// The connection timeout (`ansible_ssh_timeout`, in seconds).
     pub timeout: Option<Duration>,
-    /// Keywords of `ssh_config(5)`, lower case, and values (`ansible_ssh_common_args`,
+    /// Lower-case `ssh_config(5)` keywords and their values (`ansible_ssh_common_args`,
     /// `ansible_ssh_extra_args`, `ansible_ssh_args`).
     pub options: Vec<(String, String)>,
-    /// The file that is read in place of `~/.ssh/config` and the system's (`-F` there).
+    /// The file to read instead of `~/.ssh/config` and the system configuration (`-F` in the SSH
+    /// arguments).
     pub config_file: Option<String>,
 }
 
-/// What is done about host keys.
+/// The policy for verifying SSH host keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostKeys {
-    /// A new host's key is learned, a changed one refused.
+    /// Accepts and records the key of a new host, and rejects a changed key.
     AcceptNew,
-    /// Only known keys (`ansible_host_key_checking: true`).
+    /// Accepts only known keys (`ansible_host_key_checking: true`).
     Strict,
-    /// Any key (`ansible_host_key_checking: false`).
+    /// Accepts any key (`ansible_host_key_checking: false`).
     Off,
 }
 
-/// How to become another user.
+/// Privilege escalation settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Become {
     /// `ansible_become`; `None` leaves it to the play.
@@ -85,7 +86,7 @@ pub struct Become {
     pub password: Option<Secret>,
 }
 
-/// The command that becomes another user.
+/// The privilege escalation command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BecomeMethod {
     /// `sudo`.
@@ -94,7 +95,7 @@ pub enum BecomeMethod {
     Doas,
 }
 
-/// Variables with `ansible_` in front that mean something here, and those of Ansible that may stay.
+/// The supported `ansible_` connection variables, including Ansible's aliases.
 pub const KNOWN: [&str; 24] = [
     "ansible_host",
     "ansible_port",
@@ -122,7 +123,7 @@ pub const KNOWN: [&str; 24] = [
     "ansible_ssh_args",
 ];
 
-/// Variables of Ansible that have no meaning here and do no harm.
+/// Ansible variables that have no effect here and are safe to ignore.
 pub(super) const IGNORED: [&str; 7] = [
     "ansible_python_interpreter",
     "ansible_ssh_pipelining",
@@ -133,10 +134,11 @@ pub(super) const IGNORED: [&str; 7] = [
     "ansible_become_flags",
 ];
 
-/// How a host is reached that no inventory has: one that a playbook made or named.
+/// Resolves the connection settings of a host that is not in the inventory, such as one that a
+/// playbook added or named.
 ///
 /// # Errors
-/// What is wrong with its variables.
+/// Fails if a connection variable is invalid.
 pub fn reached(name: &str, vars: &Vars) -> Result<(Connection, Become), String> {
     let engine = Engine::new();
     let mut reader = Reader { engine: &engine, vars, problems: Vec::new() };
@@ -147,7 +149,7 @@ pub fn reached(name: &str, vars: &Vars) -> Result<(Connection, Become), String> 
     }
 }
 
-/// What is wrong with a connection variable: its name and why.
+/// The name of an invalid connection variable and the reason.
 pub(super) type Problem = (&'static str, String);
 
 /// Reads the connection variables of `vars`.
@@ -158,7 +160,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The first of `names` that is set, its templates rendered; nothing counts as not set.
+    /// Returns the rendered value of the first of `names` that is set. Null counts as unset.
     fn value(&mut self, names: &[&'static str]) -> Option<(&'static str, Json)> {
         let name = *names.iter().find(|name| self.vars.get(name).is_some())?;
         let lookup = Json::String(format!("{{{{ {name} }}}}"));
@@ -181,13 +183,13 @@ impl Reader<'_> {
             (name, Json::String(text)) => Some((name, text)),
             (name, Json::Number(number)) => Some((name, number.to_string())),
             (name, _) => {
-                self.refuse(name, "it must be a text");
+                self.refuse(name, "it must be a string");
                 None
             }
         }
     }
 
-    /// A host name or an address.
+    /// Reads a host name or an IP address.
     fn address(&mut self, names: &[&'static str]) -> Option<String> {
         let (name, text) = self.text(names)?;
         if is_address(&text) {
@@ -197,13 +199,13 @@ impl Reader<'_> {
         None
     }
 
-    /// A login.
+    /// Reads a single shell-safe word, such as a user name.
     fn word(&mut self, names: &[&'static str]) -> Option<String> {
         let (name, text) = self.text(names)?;
         if is_plain_word(&text) {
             return Some(text);
         }
-        self.refuse(name, "it must be one word without blanks, quotes and shell characters");
+        self.refuse(name, "it must be a single word without whitespace, quotes or shell characters");
         None
     }
 
@@ -216,7 +218,7 @@ impl Reader<'_> {
         match text.trim().parse() {
             Ok(number) if (from..=to).contains(&number) => Some(number),
             _ => {
-                self.refuse(name, format!("it must be a whole number from {from} to {to}"));
+                self.refuse(name, format!("it must be an integer from {from} to {to}"));
                 None
             }
         }
@@ -243,7 +245,7 @@ impl Reader<'_> {
         }
     }
 
-    /// How the host `name` is reached.
+    /// Returns the connection settings of `host`.
     pub(super) fn connection(&mut self, host: &str) -> Connection {
         let kind = self.text(&["ansible_connection"]).map(|(_, kind)| kind);
         match kind.as_deref() {
@@ -273,10 +275,11 @@ impl Reader<'_> {
         let address = self.address(&["ansible_host", "ansible_ssh_host"]);
         match address.as_deref().map(str::parse::<std::net::IpAddr>) {
             Some(Ok(address)) if address.is_loopback() => return Connection::Lab { address },
-            Some(_) => self.refuse("ansible_host", "a lab host has an address in 127.0.0.0/8"),
+            Some(_) => self.refuse("ansible_host", "a lab host must have an address in 127.0.0.0/8"),
             None => self.refuse(
                 "ansible_connection",
-                "a lab host needs `ansible_host`, a loopback address of its own (127.77.0.11)",
+                "a lab host needs a unique loopback address in `ansible_host` (such as \
+                     127.77.0.11)",
             ),
         }
         Connection::Local
@@ -308,7 +311,7 @@ impl Reader<'_> {
         }
     }
 
-    /// As `ssh` is called by Ansible: these arguments in this order.
+    /// Reads the SSH argument variables in the order in which Ansible passes them to `ssh`.
     fn ssh_args(&mut self) -> SshArgs {
         let mut args = SshArgs::default();
         for name in ["ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args"] {
@@ -333,7 +336,7 @@ impl Reader<'_> {
         }
     }
 
-    /// How to become another user.
+    /// Returns the privilege escalation settings.
     pub(super) fn r#become(&mut self) -> Become {
         let method = match self.text(&["ansible_become_method"]) {
             None => BecomeMethod::Sudo,
@@ -341,7 +344,7 @@ impl Reader<'_> {
                 "sudo" => BecomeMethod::Sudo,
                 "doas" | "community.general.doas" => BecomeMethod::Doas,
                 "su" => {
-                    // It reads its password from a terminal only, and that of the other user.
+                    // `su` needs the target user's password and reads it only from a terminal.
                     self.refuse(name, "`su` is not supported; use `sudo` or `doas`");
                     BecomeMethod::Sudo
                 }

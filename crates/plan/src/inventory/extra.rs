@@ -1,4 +1,4 @@
-//! Variables from the command line, and which variables are secrets.
+//! Parses extra variables from the command line and detects secret variables.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use crate::yaml::{self, Finding, Mark};
 
 use super::names::is_variable_name;
 
-/// Variables that win over all others.
+/// Variables that take precedence over all others.
 pub type ExtraVars = BTreeMap<String, Json>;
 
-/// The name that findings about the command line show.
+/// The file name shown in findings about the command line.
 const COMMAND_LINE: &str = "--extra-vars";
 
-/// Reads one argument of `-e` that is no `@file`: `key=value key2='v w'`, whose values are texts as
-/// in Ansible, or a mapping in YAML or JSON that begins with `{`.
+/// Parses an `-e` argument other than `@file`: either `key=value key2='v w'`, whose values are
+/// strings as in Ansible, or a YAML or JSON mapping that starts with `{`.
 pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<Finding>> {
     if argument.trim_start().starts_with('{') {
         let document = yaml::parse(COMMAND_LINE, argument)?;
@@ -25,7 +25,7 @@ pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<Finding>> {
     }
     let mark = Mark::new(COMMAND_LINE, 1, 1);
     let words = shell_words::split(argument)
-        .map_err(|_| vec![mark.finding(format!("a quote is not closed in `{argument}`"))])?;
+        .map_err(|_| vec![mark.finding(format!("unclosed quote in `{argument}`"))])?;
     let mut vars = ExtraVars::new();
     for word in words {
         match word.split_once('=') {
@@ -33,12 +33,12 @@ pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<Finding>> {
                 vars.insert(name.to_owned(), Json::String(value.to_owned()));
             }
             Some((name, _)) => {
-                return Err(vec![mark.finding(format!("`{name}` cannot be a variable"))]);
+                return Err(vec![mark.finding(format!("`{name}` is not a valid variable name"))]);
             }
-            // The word may be a secret's tail; it is not repeated.
+            // The word may be the end of a secret, so the message omits it.
             None => {
                 return Err(vec![
-                    mark.finding("a word is not `name=value`").hint("quote a value with blanks"),
+                    mark.finding("expected `name=value`").hint("quote values that contain spaces"),
                 ]);
             }
         }
@@ -46,7 +46,7 @@ pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<Finding>> {
     Ok(vars)
 }
 
-/// The variables of a document.
+/// Returns the variables in a YAML document.
 pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<Finding>> {
     let entries = document.root().expect_map("extra variables").map_err(|finding| vec![finding])?;
     let mut findings = Vec::new();
@@ -57,7 +57,8 @@ pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<
     Ok(entries.iter().map(|e| (e.key.to_string(), e.value.to_json())).collect())
 }
 
-/// Whether a variable of this name holds a secret: `token`, `password` and what ends like them.
+/// Returns whether a variable name indicates a secret: `token`, `password` and names with such
+/// suffixes.
 pub fn is_secret_name(name: &str) -> bool {
     const WORDS: [&str; 8] = [
         "token",
@@ -75,7 +76,8 @@ pub fn is_secret_name(name: &str) -> bool {
     })
 }
 
-/// A person's value as a variable: a secret when its name says so, or when a name inside it does.
+/// Converts a user-supplied value to a variable. The variable is secret if its name, or a key
+/// inside the value, indicates a secret.
 pub fn variable(name: &str, value: Json) -> Var {
     if !is_secret_name(name) && !has_password(name, &value) {
         let has_secret = has_secret_inside(&value);
@@ -94,7 +96,7 @@ pub fn variable(name: &str, value: Json) -> Var {
     }
 }
 
-/// A value from a file that was encrypted as a whole: a secret, whatever its name is.
+/// Converts a value from an encrypted file to a secret variable, regardless of its name.
 pub fn secret_variable(value: Json) -> Var {
     match value {
         Json::String(text) if !(text.contains("{{") || text.contains("{%")) => {
@@ -104,8 +106,8 @@ pub fn secret_variable(value: Json) -> Var {
     }
 }
 
-/// Whether it is the address of a datastore with a user and a password in it, or K3s's settings in one
-/// text with something secret among them.
+/// Returns whether the value is a datastore URL with credentials, or a string of K3s settings that
+/// contains a secret.
 fn has_password(name: &str, value: &Json) -> bool {
     const SETTINGS: [&str; 4] =
         ["agent_config_yaml", "extra_agent_args", "extra_server_args", "server_config_yaml"];
@@ -118,8 +120,8 @@ fn has_password(name: &str, value: &Json) -> bool {
     }
 }
 
-/// Whether a mapping in `value` has a key that names a secret, and text for it. Recursion is bounded
-/// by the parser's depth.
+/// Returns whether a mapping in `value` has a string or number under a secret key name. Recursion
+/// is bounded by the parser's depth limit.
 fn has_secret_inside(value: &Json) -> bool {
     match value {
         Json::Array(items) => items.iter().any(has_secret_inside),

@@ -1,4 +1,4 @@
-//! Values that are dangerous where text becomes a command, a path or a terminal's output.
+//! Tests with values that are dangerous in commands, paths or terminal output.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -40,7 +40,7 @@ fn hostile_values_arrive_as_they_are_or_are_refused() {
         let text = format!("a: {{hosts: {{{quoted}: }}}}");
         let report = refused(&text);
         assert!(!report.contains(|c: char| c.is_control() && c != '\n'), "{text}: {report:?}");
-        // Free text stays what it is; only a template is one.
+        // Free-form text passes through unchanged unless it is a template.
         if !hostile.contains("{{") {
             let inventory = good(&format!("a: {{hosts: {{x: {{motd: {quoted}}}}}}}"));
             assert_eq!(value(&inventory, "x", "motd"), json!(hostile));

@@ -1,4 +1,4 @@
-//! Ansible's INI form, read into the same tree as the YAML form.
+//! Parses Ansible's INI inventory format into the same tree as the YAML format.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use crate::yaml::{Document, Entry, Finding, Mark, Node, Value};
 
 use super::literal::{literal, words};
 
-/// What a section holds.
+/// The kind of an INI section.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Hosts,
@@ -14,23 +14,24 @@ enum Kind {
     Children,
 }
 
-/// A group named as a child before it is declared, and its parents.
+/// A group that is listed as a child before it is declared, with its parents.
 struct Pending {
     name: String,
     parents: Vec<(String, Mark)>,
 }
 
-/// A file as it is read.
+/// The parser state for one INI file.
 struct Reader {
-    /// What will be the tree's root. A group may have several entries; the reader of the tree joins them.
+    /// The entries of the tree's root. A group may have several entries, which the tree reader
+    /// merges.
     groups: Vec<Entry>,
-    /// Groups with a section of hosts or children.
+    /// The groups that have a hosts or children section.
     declared: Vec<String>,
     pending: Vec<Pending>,
 }
 
-/// Parses `text`, the content of `file_name`. All values are Python's literals. `known` are the groups of
-/// earlier files.
+/// Parses `text`, the content of `file_name`. Values are Python literals. `known` lists the groups
+/// from earlier files.
 pub(super) fn parse(
     file_name: &str,
     text: &str,
@@ -67,8 +68,8 @@ pub(super) fn parse(
     Ok(Document::from_root(root))
 }
 
-/// The group and the kind of a section's first line; nothing for a line of a section, such as the host
-/// `[1:3].example`.
+/// Parses a section header into its group and kind. Returns `None` for other lines, such as the
+/// host `[1:3].example`.
 fn header(line: &str, mark: &Mark) -> Option<Result<(String, Kind), Finding>> {
     let (inside, behind) = line.strip_prefix('[')?.split_once(']')?;
     let is_alone = behind.trim_start().is_empty() || behind.trim_start().starts_with('#');
@@ -78,8 +79,8 @@ fn header(line: &str, mark: &Mark) -> Option<Result<(String, Kind), Finding>> {
     let (name, kind) = inside.split_once(':').map_or((inside, None), |(a, b)| (a, Some(b)));
     if name.is_empty() || name.contains(char::is_whitespace) {
         return Some(Err(mark
-            .finding(format!("`{name}` cannot be a group"))
-            .hint("a section is `[group]`, without blanks")));
+            .finding(format!("`{name}` is not a valid group name"))
+            .hint("write a section header as `[group]`, without spaces")));
     }
     let kind = match kind {
         None | Some("hosts") => Kind::Hosts,
@@ -87,16 +88,16 @@ fn header(line: &str, mark: &Mark) -> Option<Result<(String, Kind), Finding>> {
         Some("children") => Kind::Children,
         Some(other) => {
             return Some(Err(mark
-                .finding(format!("unknown kind of section `{other}`"))
-                .hint("there are `[group]`, `[group:vars]` and `[group:children]`")));
+                .finding(format!("unknown section type `{other}`"))
+                .hint("use `[group]`, `[group:vars]` or `[group:children]`")));
         }
     };
     Some(Ok((name.to_owned(), kind)))
 }
 
 impl Reader {
-    /// A section begins. As in Ansible, a group that is a child of others joins them when it is declared:
-    /// that is the order of their children.
+    /// Starts a section. As in Ansible, a child group joins its parents when it is declared, which
+    /// determines the order of their children.
     fn declare(&mut self, name: &str, kind: Kind, mark: &Mark) {
         self.groups.push(entry(name, Value::Null, mark));
         if kind == Kind::Vars || self.declared.iter().any(|known| known == name) {
@@ -126,14 +127,14 @@ impl Reader {
             Kind::Vars => {
                 let (name, value) = line
                     .split_once('=')
-                    .ok_or_else(|| mark.finding("a line of a `:vars` section is `name=value`"))?;
+                    .ok_or_else(|| mark.finding("expected `name=value` in a `:vars` section"))?;
                 let value = literal(value.trim(), mark);
                 self.put(group, "vars", entry(name.trim(), value, mark), mark);
             }
             Kind::Children => {
                 let name = line.split('#').next().unwrap_or(line).trim();
                 if name.contains([' ', '\t', ':', ']']) {
-                    return Err(mark.finding(format!("`{name}` cannot be a group")));
+                    return Err(mark.finding(format!("`{name}` is not a valid group name")));
                 }
                 if self.declared.iter().any(|known| known == name) {
                     self.join(group, name, mark);
@@ -154,7 +155,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Children that are declared in another file, or nowhere.
+    /// Attaches the child groups that are declared in another file or not at all.
     fn finish(&mut self) {
         for pending in std::mem::take(&mut self.pending) {
             for (parent, mark) in pending.parents {
@@ -169,14 +170,14 @@ fn host(line: &str, mark: &Mark) -> Result<Entry, Finding> {
     let name = words.next().unwrap_or_default();
     if name.ends_with(':') || name == "---" {
         return Err(mark
-            .finding(format!("`{name}` cannot be a host"))
-            .hint("is the file YAML? Something in it is not"));
+            .finding(format!("`{name}` is not a valid host name"))
+            .hint("if the file is meant to be YAML, it has a syntax error"));
     }
     let mut vars = Vec::new();
     for word in words {
         let (key, value) = word
             .split_once('=')
-            .ok_or_else(|| mark.finding("what follows a host's name is `name=value`"))?;
+            .ok_or_else(|| mark.finding("expected `name=value` after the host name"))?;
         vars.push(entry(key, literal(value, mark), mark));
     }
     Ok(entry(&name, Value::Map(vars), mark))

@@ -1,7 +1,7 @@
-//! Inventories of k3s-ansible: its variables in this program's words.
+//! Translates the variables of k3s-ansible inventories to this program's variables.
 //!
-//! Each of ours that the inventory does not have itself becomes a template of theirs, so that it is
-//! worked out when it is used, as theirs is.
+//! Each native variable that the inventory does not set becomes a template over the k3s-ansible
+//! variables, so that it is evaluated lazily, as they are.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use serde_json::json;
 use super::tree::Tree;
 use crate::template::Var;
 
-/// The group that k3s-ansible puts all its hosts into.
+/// The group that contains all hosts in a k3s-ansible inventory.
 const GROUP: &str = "k3s_cluster";
 
-/// Variables that only k3s-ansible has (its `inventory-sample.yml`).
+/// Variables specific to k3s-ansible (from its `inventory-sample.yml`).
 const SIGNS: [&str; 8] = [
     "agent_config_yaml",
     "airgap_dir",
@@ -25,10 +25,10 @@ const SIGNS: [&str; 8] = [
     "use_external_database",
 ];
 
-/// How a server finds and enters its cluster is decided by the run.
+/// A filter that drops the cluster join settings, which the run determines itself.
 const DECIDED: &str = "rejectattr('key', 'in', ['token', 'token-file', 'server', 'cluster-init', 'datastore-endpoint'])";
 
-/// Ours, what of theirs it is made of, and how.
+/// Variable translations: the native name, the k3s-ansible name and the template.
 const WORDS: [(&str, &str, &str); 4] = [
     ("cluster_name", "cluster_context", "{{ cluster_context }}"),
     ("k3s_bin_dir", "airgap_dir", "{{ airgap_dir }}"),
@@ -36,12 +36,12 @@ const WORDS: [(&str, &str, &str); 4] = [
     ("k3s_registries", "registries_config_yaml", "{{ registries_config_yaml }}"),
 ];
 
-/// Whether it is an inventory of k3s-ansible.
+/// Returns whether the inventory was written for k3s-ansible.
 pub(super) fn is_one(tree: &Tree, vars: &BTreeMap<String, Var>) -> bool {
     tree.groups.contains_key(GROUP) || SIGNS.iter().any(|name| vars.contains_key(*name))
 }
 
-/// What the variables `theirs` of a host are in this program's words.
+/// Translates a host's k3s-ansible variables, `theirs`, to native variables.
 pub(super) fn translated(theirs: &BTreeMap<String, Var>, is_server: bool) -> BTreeMap<String, Var> {
     let has = |name: &&str| theirs.contains_key(*name);
     let mut ours = BTreeMap::from([("distribution".to_owned(), Var::Plain("k3s".into()))]);
@@ -66,7 +66,8 @@ pub(super) fn translated(theirs: &BTreeMap<String, Var>, is_server: bool) -> BTr
             set("datastore_endpoint", &format!("{{{{ {all}['datastore-endpoint'] }}}}"));
         }
     }
-    // Its playbooks become root; ours do it where the inventory says so.
+    // The k3s-ansible playbooks always become root, while ours do so only if the inventory enables
+    // it.
     let user = theirs.get("ansible_user");
     if user.is_some_and(|user| !matches!(user, Var::Template(value) if value == "root")) {
         ours.insert("ansible_become".to_owned(), Var::Plain(true.into()));
@@ -133,7 +134,7 @@ mod tests {
         let agent = value(&inventory, "192.0.2.21", "config");
         assert_eq!(agent, json!({ "node-label": ["a=b"] }));
         let host = inventory.host("192.0.2.21").unwrap();
-        assert_eq!(host.r#become.enabled, Some(true), "its playbooks become root");
+        assert_eq!(host.r#become.enabled, Some(true), "k3s-ansible playbooks become root");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The variables of a host, in Ansible's order of who wins.
+//! Merges the variables of a host in Ansible's order of precedence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,7 +16,7 @@ use super::resolve::{COMMAND_LINE, role_group};
 use super::source::{Source, Sources, VarsFiles};
 use super::tree::{ALL, RawHost, Tree, check_variable_names};
 
-/// A host whose variables are in order but not looked at yet.
+/// A host whose variables are merged but not yet validated.
 pub(super) struct Draft {
     pub(super) name: String,
     pub(super) mark: Mark,
@@ -34,9 +34,9 @@ pub(super) struct Layers<'a> {
     pub(super) extra: Arc<BTreeMap<String, Var>>,
 }
 
-/// Variables of a host as they are gathered; a later one wins.
+/// Collects the variables of a host. Later definitions take precedence.
 struct Gathered<'a> {
-    /// Files of the inventory that were encrypted.
+    /// The inventory files that were encrypted.
     encrypted: &'a BTreeSet<&'a str>,
     vars: BTreeMap<String, Var>,
     marks: BTreeMap<String, Mark>,
@@ -60,7 +60,7 @@ impl Gathered<'_> {
 
     fn put_files(&mut self, files: Option<&Vec<Source>>) {
         for file in files.into_iter().flatten() {
-            match file.document.root().expect_map("a file of variables") {
+            match file.document.root().expect_map("a variables file") {
                 Ok(entries) => {
                     check_variable_names(entries, self.warnings);
                     self.put(entries, file.secret);
@@ -72,7 +72,8 @@ impl Gathered<'_> {
 }
 
 impl Layers<'_> {
-    /// Directories with files of variables, in order: beside the inventory, then beside the playbook.
+    /// Returns the variable files in order of precedence: those next to the inventory, then those
+    /// next to the playbook.
     fn directories(&self) -> impl Iterator<Item = &VarsFiles> {
         self.sources.beside_inventory.iter().chain([&self.sources.beside_playbook])
     }
@@ -143,7 +144,8 @@ impl Layers<'_> {
     }
 }
 
-/// A secret that a template fetches from elsewhere, or that is encrypted, is not in this file.
+/// Returns whether `var` holds a secret in plain text. Encrypted secrets and those that a template
+/// fetches do not count.
 fn is_in_plain_text(var: &Var) -> bool {
     match var {
         Var::Secret(secret) => !secret.is_empty(),
@@ -159,5 +161,5 @@ fn plain_secret(entry: &Entry) -> Finding {
     entry
         .key_mark
         .finding(format!("`{}` holds a secret in plain text", entry.key))
-        .hint("keep it in a file of its own with mode 0600 and pass that with `-e @file`")
+        .hint("move it to a separate file with mode 0600 and pass that with `-e @file`")
 }

@@ -1,11 +1,12 @@
-//! Values of INI inventories: Python's literals, and words as a shell would split them.
+//! Parses the values in INI inventories: Python literals and shell-style words.
 
 use crate::yaml::{Entry, Mark, Node, Value};
 
-/// Deepest nesting of lists and mappings.
+/// The maximum nesting depth of lists and mappings.
 const DEPTH_MAX: usize = 64;
 
-/// What `text` is to Python: `True`, `12`, `[1, 'a']`, `{'a': 1}`; any other text is itself.
+/// Parses `text` as a Python literal: `True`, `12`, `[1, 'a']`, `{'a': 1}`. Anything else is
+/// returned as a string.
 pub(super) fn literal(text: &str, mark: &Mark) -> Value {
     let mut reader = Reader { rest: text.trim_start(), mark };
     let value = reader.tuple().filter(|_| {
@@ -15,7 +16,7 @@ pub(super) fn literal(text: &str, mark: &Mark) -> Value {
     value.unwrap_or_else(|| Value::String(text.to_owned()))
 }
 
-/// Reads a literal; nothing where Python would find none.
+/// A parser for Python literals. Its methods return `None` for input that Python would reject.
 struct Reader<'a> {
     rest: &'a str,
     mark: &'a Mark,
@@ -37,7 +38,7 @@ impl Reader<'_> {
         Node { value, mark: self.mark.clone() }
     }
 
-    /// A value, or several with commas between them.
+    /// Parses one value or a comma-separated sequence.
     fn tuple(&mut self) -> Option<Value> {
         let first = self.value(0)?;
         if !self.take(",") {
@@ -66,7 +67,7 @@ impl Reader<'_> {
         }
         if self.take("(") {
             let (mut items, has_comma) = self.items(")", depth)?;
-            // Brackets around one value are no list.
+            // Parentheses around a single value do not make a tuple.
             return if items.len() == 1 && !has_comma {
                 items.pop().map(|item| item.value)
             } else {
@@ -79,7 +80,7 @@ impl Reader<'_> {
         self.text().or_else(|| self.word())
     }
 
-    /// Values up to `end`, and whether there was a comma.
+    /// Parses values up to `end`. Also returns whether there was a trailing comma.
     fn items(&mut self, end: &str, depth: usize) -> Option<(Vec<Node>, bool)> {
         let mut items = Vec::new();
         let mut has_comma = false;
@@ -94,7 +95,7 @@ impl Reader<'_> {
         Some((items, has_comma))
     }
 
-    /// A mapping, or a set, which becomes a list.
+    /// Parses a mapping or a set. A set becomes a list.
     fn mapping(&mut self, depth: usize) -> Option<Value> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut items = Vec::new();
@@ -123,7 +124,7 @@ impl Reader<'_> {
         }
     }
 
-    /// One text in quotes, or several behind each other, which are one.
+    /// Parses a quoted string, concatenating adjacent strings.
     fn text(&mut self) -> Option<Value> {
         let mut text = None;
         loop {
@@ -170,7 +171,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `True`, `None`, `...` or a number.
+    /// Parses `True`, `False`, `None`, `...` or a number.
     fn word(&mut self) -> Option<Value> {
         let is_exponent = |before: &str| before.ends_with(['e', 'E']) && !before.starts_with("0x");
         let mut end = 0;
@@ -193,7 +194,7 @@ impl Reader<'_> {
     }
 }
 
-/// A number as Python writes it. A leading zero makes none of digits: `0644` is a text.
+/// Parses a Python number. Digits with a leading zero are not a number: `0644` is a string.
 fn number(word: &str) -> Option<Value> {
     let unsigned = word.strip_prefix(['-', '+']).unwrap_or(word);
     let is_split_well =
@@ -219,7 +220,7 @@ fn number(word: &str) -> Option<Value> {
         let sign = if negative { "-" } else { "" };
         return match i64::from_str_radix(&format!("{sign}{bare}"), radix) {
             Ok(number) => Some(Value::Int(number)),
-            // One beyond 64 bits keeps its digits.
+            // An integer that exceeds 64 bits is kept as a string.
             Err(_) if radix == 10 => Some(Value::String(format!("{sign}{bare}"))),
             Err(_) => None,
         };
@@ -229,7 +230,8 @@ fn number(word: &str) -> Option<Value> {
     Some(Value::Float(if negative { -number } else { number }))
 }
 
-/// The words of a line, as Python's `shlex` splits them: a `#` outside of quotes ends it, also in a word.
+/// Splits a line into words like Python's `shlex`. An unquoted `#` ends the line, even inside a
+/// word.
 pub(super) fn words(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -239,13 +241,13 @@ pub(super) fn words(line: &str) -> Result<Vec<String>, &'static str> {
             '#' => break,
             c if c.is_whitespace() => words.extend(word.take()),
             '\\' => {
-                let next = chars.next().ok_or("nothing follows the last `\\`")?;
+                let next = chars.next().ok_or("the line ends with a `\\`")?;
                 word.get_or_insert_default().push(next);
             }
             '\'' => {
                 let word = word.get_or_insert_default();
                 loop {
-                    match chars.next().ok_or("a quote is not closed")? {
+                    match chars.next().ok_or("unclosed quote")? {
                         '\'' => break,
                         c => word.push(c),
                     }
@@ -254,9 +256,9 @@ pub(super) fn words(line: &str) -> Result<Vec<String>, &'static str> {
             '"' => {
                 let word = word.get_or_insert_default();
                 loop {
-                    match chars.next().ok_or("a quote is not closed")? {
+                    match chars.next().ok_or("unclosed quote")? {
                         '"' => break,
-                        '\\' => match chars.next().ok_or("a quote is not closed")? {
+                        '\\' => match chars.next().ok_or("unclosed quote")? {
                             c @ ('"' | '\\') => word.push(c),
                             c => word.extend(['\\', c]),
                         },

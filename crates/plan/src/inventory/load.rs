@@ -1,4 +1,4 @@
-//! The file of this room that reads disks.
+//! Loads inventories and variable files from disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,40 +18,40 @@ use super::source::{Source, Sources, VarsFiles};
 use super::tree::Tree;
 use super::{ini, program};
 
-/// File name extensions of YAML; JSON is YAML. The order is that in which files of variables are looked
-/// for.
+/// The YAML file extensions (JSON is YAML), in the order in which variable files are looked up.
 const YAML_EXTENSIONS: [&str; 3] = ["yml", "yaml", "json"];
 
-/// What Ansible passes over in a directory of inventories: endings of backups and of notes.
+/// The suffixes of backups and notes that Ansible skips in an inventory directory.
 const IGNORED: [&str; 12] =
     [".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry"];
 
-/// Directories in one that are no inventories.
+/// Subdirectories of an inventory directory that do not contain inventories.
 const NOT_INVENTORIES: [&str; 3] = ["host_vars", "group_vars", "vars_plugins"];
 
-/// Deepest directory in a directory of inventories.
+/// The maximum depth of subdirectories in an inventory directory.
 const DEPTH_MAX: usize = 16;
 
-/// Inventories that come with the program, by the path that stands for each.
+/// The built-in inventories, by the path that selects each.
 const BUILT_IN: [(&str, &str); 2] = [
     ("inventories/lab.yaml", include_str!("../../inventories/lab.yaml")),
     ("inventories/example.yaml", include_str!("../../inventories/example.yaml")),
 ];
 
-/// Which inventory, and what for.
+/// The inventory sources to load and the options for loading them.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// Files, directories, programs, or lists of hosts with a comma (`web1,web2,`); later ones add.
+    /// Files, directories, programs, or comma-separated host lists (`web1,web2,`). Later sources
+    /// add to earlier ones.
     pub sources: Vec<String>,
-    /// The texts of sources that are no files, by what stands for them in `sources`.
+    /// The contents of in-memory sources, keyed by their names in `sources`.
     pub texts: BTreeMap<String, String>,
-    /// What `-e` gave.
+    /// The variables from `-e`.
     pub extra: ExtraVars,
-    /// The directory of the playbook, whose `group_vars` and `host_vars` count, too.
+    /// The playbook directory, whose `group_vars` and `host_vars` are also loaded.
     pub playbook_dir: Option<PathBuf>,
-    /// What the hosts are wanted for.
+    /// The intended use of the hosts.
     pub need: Need,
-    /// What variables may ask of this machine, vault passwords among it.
+    /// Access to the control node for templates, including vault passwords.
     pub outside: Option<Arc<dyn Outside>>,
 }
 
@@ -62,11 +62,11 @@ impl Inventory {
         Self::read(Request { sources, extra, ..Request::default() })
     }
 
-    /// Reads inventories, with `group_vars` and `host_vars` beside them (or in them), and understands
-    /// them as one. Where `inventories/lab.yaml` is not there, the one that comes with the program is
-    /// meant.
+    /// Reads and merges inventories, with the `group_vars` and `host_vars` next to them (or inside
+    /// them). If `inventories/lab.yaml` does not exist, the built-in inventory of that name is
+    /// used.
     ///
-    /// The findings are all that is wrong, in the order of the files.
+    /// On failure, returns all findings in file order.
     pub fn read(request: Request) -> Result<Self, Vec<Finding>> {
         let Request { sources: names, texts, extra, playbook_dir, need, outside } = request;
         let mut reader = Reader { outside: outside.clone(), ..Reader::default() };
@@ -122,7 +122,8 @@ impl Inventory {
         match Self::resolve_for(&sources, need) {
             Ok(inventory) if reader.findings.is_empty() => Ok(inventory),
             Ok(_) => Err(reader.findings),
-            // What follows from a duplicate key is not said once more.
+            // Skip follow-up errors at a position that is already reported, such as a duplicate
+            // key.
             Err(more) => {
                 let place =
                     |finding: &Finding| (Arc::clone(&finding.file), finding.line, finding.column);
@@ -133,8 +134,8 @@ impl Inventory {
         }
     }
 
-    /// Reads the arguments of `-e`: `name=value …`, a mapping in YAML or JSON, or `@file`. A later
-    /// one wins.
+    /// Parses the arguments of `-e`: `name=value …`, a YAML or JSON mapping, or `@file`. Later
+    /// arguments take precedence.
     pub fn extra_vars<S: AsRef<str>>(arguments: &[S]) -> Result<ExtraVars, Vec<Finding>> {
         Self::extra_vars_with(arguments, None)
     }
@@ -164,7 +165,7 @@ impl Inventory {
     }
 }
 
-/// The text of a file of variables, opened if it is encrypted, and whether it was.
+/// Returns the text of a variables file, decrypted if necessary, and whether it was encrypted.
 pub fn vars_text(
     name: &str,
     bytes: &[u8],
@@ -183,7 +184,7 @@ pub fn vars_text(
         .map_err(|why| Mark::new(name, 1, 1).finding(why))
 }
 
-/// `web1,web2,`: hosts without groups and variables.
+/// Parses a list such as `web1,web2,` into hosts without groups or variables.
 fn host_list(text: &str) -> Source {
     let mark = Mark::new(text, 1, 1);
     let nothing = || Node { value: Value::Null, mark: mark.clone() };
@@ -195,7 +196,7 @@ fn host_list(text: &str) -> Source {
     Source::new(text, Document::from_root(root))
 }
 
-/// What files of variables may be called for.
+/// The group and host names that variable files may be named after.
 struct Names {
     groups: Vec<String>,
     hosts: Vec<String>,
@@ -208,18 +209,18 @@ impl Names {
     }
 }
 
-/// Reads files and gathers what goes wrong.
+/// Reads files and collects findings.
 #[derive(Default)]
 struct Reader {
     findings: Vec<Finding>,
     warnings: Vec<Finding>,
-    /// A file could not be read as a whole: what it would say is not known.
+    /// Whether a file could not be read at all, so that the inventory is incomplete.
     incomplete: bool,
     outside: Option<Arc<dyn Outside>>,
 }
 
 impl Reader {
-    /// A file, or all files of a directory and of those in it, in the order of their names.
+    /// Reads an inventory file, or all files of a directory recursively, in name order.
     fn inventory(&mut self, path: &Path, depth: usize, found: &mut Vec<Source>) {
         if !path.is_dir() {
             let known = if found.is_empty() { Vec::new() } else { Tree::read(found).order };
@@ -276,7 +277,8 @@ impl Reader {
         document.map(|document| Source::new(name, document))
     }
 
-    /// At most one byte more than is accepted: the parser says that it is too much.
+    /// Reads a file up to one byte over the size limit, so that the parser reports an oversized
+    /// file.
     fn bytes(&mut self, path: &Path) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         let limit = YAML_BYTES_MAX as u64 + 1;
@@ -295,13 +297,14 @@ impl Reader {
         let finding = mark.finding(format!("cannot be read: {error}"));
         self.findings.push(match error.kind() {
             std::io::ErrorKind::NotFound => {
-                finding.hint("name a file with -i; `-i inventories/lab.yaml` needs none")
+                finding.hint("specify an inventory with -i; `-i inventories/lab.yaml` is built in and \
+                     needs no file")
             }
             _ => finding,
         });
     }
 
-    /// The entries of a directory, by name; none if it is not there.
+    /// Returns the entries of a directory sorted by name, or none if it does not exist.
     fn list(&mut self, path: &Path) -> Vec<PathBuf> {
         match std::fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
             Ok(entries) => {
@@ -317,7 +320,7 @@ impl Reader {
         }
     }
 
-    /// `group_vars` and `host_vars` in a directory.
+    /// Reads `group_vars` and `host_vars` in a directory.
     fn variables(&mut self, directory: &Path, names: &Names) -> VarsFiles {
         VarsFiles {
             groups: self.variables_of(&directory.join("group_vars"), &names.groups, "group"),
@@ -325,8 +328,8 @@ impl Reader {
         }
     }
 
-    /// The files for each name: the first that is there of `name`, `name.yml`, `name.yaml` and `name.json`,
-    /// or all in the directory `name`.
+    /// Reads the variable files for each name: the first existing of `name`, `name.yml`,
+    /// `name.yaml` and `name.json`, or all files in the directory `name`.
     fn variables_of(
         &mut self,
         directory: &Path,
@@ -346,9 +349,9 @@ impl Reader {
                 std::iter::once(name).chain(&endings).filter_map(|file| there.remove(file));
             let Some(path) = paths.next() else { continue };
             for other in paths {
-                let message = format!("is not read: {} is there, too", path.display());
+                let message = format!("is ignored because {} also exists", path.display());
                 let mark = Mark::new(other.display().to_string(), 1, 1);
-                self.warnings.push(mark.finding(message).hint("Ansible takes the first as well"));
+                self.warnings.push(mark.finding(message).hint("Ansible also reads only the first match"));
             }
             let mut files = Vec::new();
             self.vars_files(&path, 0, &mut files);
@@ -371,7 +374,7 @@ impl Reader {
         found
     }
 
-    /// The file itself, or the files of a directory and of those in it, but for backups.
+    /// Collects the file itself, or the files of a directory recursively, except backups.
     fn vars_files(&mut self, path: &Path, depth: usize, found: &mut Vec<PathBuf>) {
         if !path.is_dir() {
             found.push(path.to_owned());
@@ -391,7 +394,7 @@ impl Reader {
     }
 }
 
-/// The tree of an inventory in YAML or INI, whatever the file is called.
+/// Parses an inventory as YAML or INI, detecting the format from the content where necessary.
 fn inventory_text(
     path: &Path,
     name: &str,
@@ -404,7 +407,7 @@ fn inventory_text(
     let is_called_yaml = ending
         .is_some_and(|ending| YAML_EXTENSIONS.contains(&ending.to_ascii_lowercase().as_str()));
     if ending == Some("toml") {
-        return refused("an inventory in TOML is not read", "write it as YAML or INI");
+        return refused("TOML inventories are not supported", "write it as YAML or INI");
     }
     let read_ini = || match ini::parse(name, text, known) {
         Ok(document) => (Some(document), Vec::new()),
@@ -419,8 +422,9 @@ fn inventory_text(
     {
         if document.root().get("plugin").is_some_and(|plugin| plugin.as_str().is_some()) {
             return refused(
-                "the settings of a plugin are no inventory",
-                "save what `ansible-inventory -i FILE --list --export --yaml` gives, or use a program",
+                "inventory plugin configurations are not supported",
+                "save the output of `ansible-inventory -i FILE --list --export --yaml`, \
+                     or use an inventory program",
             );
         }
         return (Some(document.clone()), findings);
@@ -432,7 +436,8 @@ fn inventory_text(
     (document, findings)
 }
 
-/// Whether a text that is neither YAML nor INI was meant to be YAML: by its first line that says something.
+/// Guesses from the first significant line whether text that is neither valid YAML nor valid INI
+/// was meant as YAML.
 fn looks_like_yaml(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
     let first = lines.find(|line| !line.is_empty() && !line.starts_with('#'));

@@ -1,11 +1,12 @@
-//! Who: hosts, groups, variables and how to reach a host, in Ansible's forms.
+//! Inventories in Ansible's formats: hosts, groups, variables and connection settings.
 //!
-//! The way of a value: [`load`](Inventory::load) reads files (`source`) and asks programs (`program`),
-//! `tree` makes groups and hosts of them, `resolve` puts the variables in order and types what the product
-//! itself uses, and `check` refuses what cannot be meant. Everything but `load`, `program`, and `change`,
-//! which finds a name in the files, is pure; all findings come at once, each with file, line and column.
+//! [`load`](Inventory::load) reads files (`source`) and runs inventory programs (`program`), `tree`
+//! builds groups and hosts from them, `resolve` merges the variables and parses those that this
+//! program uses, and `check` rejects invalid settings. Everything is pure except `load`, `program`
+//! and `change`, which searches the files for a name. All findings are reported together, each with
+//! file, line and column.
 //!
-//! Knows nothing of playbooks and connections.
+//! Does not depend on playbooks or transports.
 
 mod change;
 mod check;

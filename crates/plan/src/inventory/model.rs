@@ -1,4 +1,4 @@
-//! What an inventory says, in the form that the other rooms use.
+//! The resolved inventory that the other modules use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,97 +10,97 @@ use crate::yaml::{Finding, Mark};
 
 use super::connection::{Become, Connection};
 
-/// Hosts, groups and what the product itself wants to know.
+/// Hosts, groups and cluster-wide settings.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     /// The hosts, in Ansible's order: that of the group `all`.
     pub hosts: Vec<Host>,
-    /// By group, `all` and `ungrouped` among them: its hosts, then those of the groups below it.
-    /// `servers`, `agents` and `loadbalancers` are there whenever a group of such a meaning is (`server`,
-    /// `master`, `agent`, `node`, …).
+    /// The hosts of each group, including `all` and `ungrouped`: direct members first, then those
+    /// of child groups. `servers`, `agents` and `loadbalancers` are present whenever an equivalent
+    /// group is (`server`, `master`, `agent`, `node`, …).
     pub groups: BTreeMap<String, Vec<String>>,
-    /// The groups that the files name, in their order.
+    /// The groups defined in the files, in order of appearance.
     pub named: Vec<String>,
-    /// By group: the hosts that the files put right into it.
+    /// The direct member hosts of each group.
     pub own_hosts: BTreeMap<String, Vec<String>>,
-    /// By group: the groups directly below it.
+    /// The direct child groups of each group.
     pub children: BTreeMap<String, Vec<String>>,
     /// The variables of all hosts, for `hostvars`.
     pub host_vars: Arc<HostVars>,
-    /// Variables of the command line; already on top of each host's own, and to be put on top again
-    /// by whoever adds variables.
+    /// Extra variables from the command line. They already override each host's variables, and code
+    /// that adds variables must apply them again.
     pub extra: Arc<BTreeMap<String, Var>>,
-    /// What is provisioned (`distribution`).
+    /// The distribution to provision (`distribution`).
     pub distribution: Distribution,
-    /// The cluster's name (`cluster_name`), `default` if there is none; it is a host name's label.
+    /// The cluster name (`cluster_name`, or `default` if unset). It is a valid DNS label.
     pub cluster_name: String,
     /// The token that nodes join with (`token`), if the inventory has one.
     pub token: Option<Secret>,
     /// The path that was read.
     pub file: String,
-    /// There was no such file, and the inventory of that name that comes with the program was used.
+    /// Whether the file did not exist and the built-in inventory of that name was used.
     pub built_in: bool,
-    /// What may be meant but is likely wrong.
+    /// Warnings about settings that are valid but likely mistakes.
     pub warnings: Vec<Finding>,
-    /// The machine that templates may ask, also for hosts that no file has.
+    /// Access to the control node for templates, also used for hosts that are not in any file.
     pub outside: Option<Arc<dyn Outside>>,
 }
 
 /// A host.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// Its name in the inventory, which is also its node's name.
+    /// The inventory name, which is also the node name.
     pub name: String,
-    /// Where it is first named.
+    /// The position where the host first appears.
     pub mark: Mark,
-    /// All its groups, `all` not among them, by name.
+    /// The names of all the host's groups except `all`.
     pub groups: BTreeSet<String>,
-    /// What it is for, from its groups.
+    /// The host's role, derived from its groups.
     pub role: Option<Role>,
-    /// Its variables, those of the command line on top.
+    /// The host's variables, overridden by extra variables.
     pub vars: Vars,
-    /// Where each variable stands that a file gives.
+    /// The source position of each variable defined in a file.
     pub marks: BTreeMap<String, Mark>,
-    /// How to reach it.
+    /// The connection settings.
     pub connection: Connection,
-    /// How to become another user on it.
+    /// The privilege escalation settings.
     pub r#become: Become,
 }
 
 impl Host {
-    /// What it is for, from its groups.
+    /// Returns the host's role, derived from its groups.
     pub fn role(&self) -> Option<Role> {
         self.role
     }
 
-    /// How to reach it.
+    /// Returns the connection settings.
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
 }
 
 impl Inventory {
-    /// The host of this name.
+    /// Returns the host named `name`.
     pub fn host(&self, name: &str) -> Option<&Host> {
         self.hosts.iter().find(|host| host.name == name)
     }
 
-    /// The hosts of a role, in order.
+    /// Returns the hosts with `role`, in inventory order.
     pub fn with_role(&self, role: Role) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(move |host| host.role == Some(role))
     }
 
-    /// The servers, in order.
+    /// Returns the servers in inventory order.
     pub fn servers(&self) -> impl Iterator<Item = &Host> {
         self.with_role(Role::Server)
     }
 
-    /// The agents, in order.
+    /// Returns the agents in inventory order.
     pub fn agents(&self) -> impl Iterator<Item = &Host> {
         self.with_role(Role::Agent)
     }
 
-    /// The load balancers, in order.
+    /// Returns the load balancers in inventory order.
     pub fn load_balancers(&self) -> impl Iterator<Item = &Host> {
         self.with_role(Role::LoadBalancer)
     }

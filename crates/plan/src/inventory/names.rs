@@ -1,6 +1,6 @@
-//! Grammars of names. Names that become paths, units and host names are checked, not escaped.
+//! Validates names. Names used in paths, units and host names are validated instead of escaped.
 
-/// Why `name` cannot be a host's name; `None` when it can.
+/// Returns the reason that `name` is not a valid host name, or `None` if it is valid.
 pub(super) fn host_name_problem(name: &str) -> Option<&'static str> {
     if name.is_empty() {
         return Some("it is empty");
@@ -15,13 +15,13 @@ pub(super) fn host_name_problem(name: &str) -> Option<&'static str> {
         return Some("only letters, digits, `-`, `.` and `_` are allowed");
     }
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_') {
-        return Some("it must begin with a letter or a digit");
+        return Some("it must start with a letter or a digit");
     }
     None
 }
 
-/// Why `name` cannot be a node's name: RFC 1123 labels joined by dots, in lower case, as Kubernetes
-/// wants it; `None` when it can.
+/// Returns the reason that `name` is not a valid node name, or `None` if it is valid. Kubernetes
+/// requires lower-case RFC 1123 labels joined by dots.
 pub(super) fn node_name_problem(name: &str) -> Option<&'static str> {
     if name.len() > 253 || name.split('.').any(|label| label.len() > 63) {
         return Some("a label is longer than 63 characters or the name longer than 253");
@@ -42,25 +42,25 @@ pub(super) fn node_name_problem(name: &str) -> Option<&'static str> {
     }
 }
 
-/// Why `name` cannot be a group's name; `None` when it can. Ansible takes nearly anything; what a pattern
-/// could not name is refused.
+/// Returns the reason that `name` is not a valid group name, or `None` if it is valid. Ansible
+/// accepts almost any name, but names that a host pattern cannot express are rejected here.
 pub(super) fn group_name_problem(name: &str) -> Option<&'static str> {
     if name.is_empty() {
         return Some("it is empty");
     }
     if name.chars().any(|c| c.is_whitespace() || c.is_control() || ":,[]!&/".contains(c)) {
-        return Some("blanks and any of `:,[]!&/` are not allowed");
+        return Some("whitespace and the characters `:,[]!&/` are not allowed");
     }
     None
 }
 
-/// Whether `name` can be used in a template.
+/// Returns whether `name` is a valid variable name in templates.
 pub(super) fn is_variable_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Whether `text` can be a host name or an IP address to connect to.
+/// Returns whether `text` can be a host name or an IP address.
 pub(super) fn is_address(text: &str) -> bool {
     is_plain_word(text)
         && text
@@ -68,7 +68,8 @@ pub(super) fn is_address(text: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | ':' | '-' | '_' | '%'))
 }
 
-/// Whether `text` can be a login: no blanks, no control characters, no option in disguise.
+/// Returns whether `text` is safe as a user name: it has no whitespace or control characters and
+/// does not look like an option.
 pub(super) fn is_plain_word(text: &str) -> bool {
     !text.is_empty()
         && text.len() <= 253

@@ -1,4 +1,4 @@
-//! Patterns of hosts, for `--limit` and a play's `hosts`: `a:b`, `a,b`, `!a`, `&a`, globs, `~regex`,
+//! Host patterns for `--limit` and a play's `hosts`: `a:b`, `a,b`, `!a`, `&a`, globs, `~regex`,
 //! `group[0]`, `group[0:2]`.
 
 use std::collections::{BTreeMap, HashSet};
@@ -9,39 +9,40 @@ use crate::yaml::did_you_mean;
 
 use super::model::Inventory;
 
-/// Why a pattern selects nothing that could be meant.
+/// An error in a host pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    /// A part names no host and no group.
+    /// A part matches no host or group.
     #[error("no host or group matches `{part}`{}", near.as_ref().map(|near| format!("; did you mean `{near}`?")).unwrap_or_default())]
     NoMatch {
         /// The part of the pattern.
         part: String,
-        /// A name that is near.
+        /// A similar name to suggest.
         near: Option<String>,
     },
-    /// A part cannot be understood.
-    #[error("the pattern `{part}` cannot be understood: {why}")]
+    /// A part has invalid syntax.
+    #[error("invalid pattern `{part}`: {why}")]
     Syntax {
         /// The part of the pattern.
         part: String,
-        /// Why.
+        /// The reason that the part is invalid.
         why: String,
     },
 }
 
 impl Inventory {
-    /// The names of the hosts that `pattern` selects; see [`select`].
+    /// Returns the names of the hosts that `pattern` selects; see [`select`].
     pub fn select(&self, pattern: &str) -> Result<Vec<String>, PatternError> {
         let hosts: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
         select(pattern, &hosts, &self.groups)
     }
 }
 
-/// The names of the `hosts` that `pattern` selects. As in Ansible, what is added counts first, in the
-/// order of the pattern, then what must be in it too (`&`), then what must not (`!`).
+/// Returns the names of the `hosts` that `pattern` selects. As in Ansible, unions are applied
+/// first, in pattern order, then intersections (`&`), then exclusions (`!`).
 ///
-/// An empty result without an error is possible: an empty pattern or group, or all excluded.
+/// The result can be empty without an error: the pattern or group is empty, or all hosts are
+/// excluded.
 pub fn select(
     pattern: &str,
     hosts: &[&str],
@@ -51,7 +52,8 @@ pub fn select(
     Ok(chosen.into_iter().map(str::to_owned).collect())
 }
 
-/// As [`select`], without copies. A part that names nothing has no hosts if it `may_miss`.
+/// Like [`select`], but borrows the names. A part that matches nothing is not an error if
+/// `may_miss` returns true for it.
 pub fn select_among<'a>(
     pattern: &str,
     hosts: &[&'a str],
@@ -73,7 +75,8 @@ pub fn select_among<'a>(
     Ok(chosen)
 }
 
-/// The names of all `lists`, where they first come. No list has a name twice.
+/// Concatenates `lists`, keeping the first occurrence of each name. Each list must be free of
+/// duplicates.
 fn each_once(mut lists: Vec<Vec<&str>>) -> Vec<&str> {
     lists.retain(|list| !list.is_empty());
     if lists.len() <= 1 {
@@ -83,7 +86,7 @@ fn each_once(mut lists: Vec<Vec<&str>>) -> Vec<&str> {
     lists.into_iter().flatten().filter(|name| seen.insert(*name)).collect()
 }
 
-/// All hosts, in order, and the groups.
+/// The hosts, in inventory order, and the groups that a pattern is matched against.
 struct Names<'a, 'b> {
     hosts: &'b [&'a str],
     groups: &'a BTreeMap<String, Vec<String>>,
@@ -108,14 +111,14 @@ impl<'a> Names<'a, '_> {
             return slice(&hosts, subscript).ok_or_else(|| syntax("the subscript is out of range"));
         }
         if part.contains(['*', '?', '[']) {
-            let regex = glob(part).ok_or_else(|| syntax("a bracket is not closed"))?;
+            let regex = glob(part).ok_or_else(|| syntax("unclosed bracket"))?;
             return self.named(part, |name| regex.is_match(name));
         }
         self.named(part, |name| name == part)
     }
 
-    /// The hosts of all groups, and the hosts themselves, whose name is wanted. `all` is a group
-    /// even where nobody lists it.
+    /// Returns the members of all matching groups, and the matching hosts. `all` is always a group,
+    /// even if it is not listed.
     fn named(
         &self,
         part: &str,
@@ -138,7 +141,7 @@ impl<'a> Names<'a, '_> {
     }
 }
 
-/// The parts of a pattern: between commas if it has any, else between colons outside brackets.
+/// Splits a pattern at commas if it has any, otherwise at colons outside brackets.
 fn split(pattern: &str) -> Vec<&str> {
     if pattern.parse::<std::net::Ipv6Addr>().is_ok() {
         return vec![pattern];
@@ -163,7 +166,7 @@ fn split(pattern: &str) -> Vec<&str> {
 #[derive(Clone, Copy)]
 enum Subscript {
     One(isize),
-    /// Both ends belong to it, as in Ansible.
+    /// A range that includes both ends, as in Ansible.
     Span(usize, Option<usize>),
 }
 
@@ -197,7 +200,7 @@ fn slice<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'a str>> {
     }
 }
 
-/// A shell glob as a regular expression; `None` when a bracket is not closed.
+/// Converts a shell glob to a regular expression. Returns `None` if a bracket is unclosed.
 fn glob(pattern: &str) -> Option<Regex> {
     let mut regex = String::from("^");
     let mut rest = pattern;

@@ -1,5 +1,5 @@
-//! Programs that give an inventory as JSON: `PROGRAM --list`, and `PROGRAM --host NAME` where the list
-//! has no variables of hosts.
+//! Dynamic inventory programs, which print JSON: `PROGRAM --list`, plus `PROGRAM --host NAME` if
+//! the list has no host variables.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -9,13 +9,13 @@ use serde_json::{Map, Value as Json};
 
 use crate::yaml::{Document, Entry, Finding, Mark, Node, Value};
 
-/// Whether the file is a program: it may be executed, and the system knows how.
+/// Returns whether the file is a program: it is executable and is a script or an ELF binary.
 pub(super) fn is_program(path: &Path, bytes: &[u8]) -> bool {
     let may_run = path.metadata().is_ok_and(|facts| facts.permissions().mode() & 0o111 != 0);
     may_run && (bytes.starts_with(b"#!") || bytes.starts_with(b"\x7fELF"))
 }
 
-/// Runs the program and reads what it prints.
+/// Runs the program and parses its output.
 pub(super) fn ask(path: &Path) -> Result<Document, Finding> {
     let mark = Mark::new(path.display().to_string(), 1, 1);
     let groups = answer(path, &["--list"], &mark)?;
@@ -46,17 +46,17 @@ pub(super) fn ask(path: &Path) -> Result<Document, Finding> {
     Ok(Document::from_root(Node { value: Value::Map(entries), mark }))
 }
 
-/// What the program says, which must be a mapping.
+/// Runs the program with `args` and parses its output, which must be a JSON object.
 fn answer(path: &Path, args: &[&str], mark: &Mark) -> Result<Map<String, Json>, Finding> {
-    // A name without a slash would be looked for in PATH.
+    // A name without a slash would be looked up in PATH.
     let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let output = Command::new(program)
         .args(args)
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| mark.finding(format!("the program does not run: {error}")))?;
+        .map_err(|error| mark.finding(format!("cannot run the inventory program: {error}")))?;
     let said = String::from_utf8_lossy(&output.stderr);
-    let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it says nothing");
+    let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");
     let what = format!("{} {}", mark.file, args.join(" "));
     if !output.status.success() {
         return Err(mark.finding(format!("`{what}` failed, {}: {last}", output.status)));
@@ -65,7 +65,7 @@ fn answer(path: &Path, args: &[&str], mark: &Mark) -> Result<Map<String, Json>, 
         return Ok(Map::new());
     }
     serde_json::from_slice(&output.stdout)
-        .map_err(|error| mark.finding(format!("`{what}` gives no mapping in JSON: {error}")))
+        .map_err(|error| mark.finding(format!("`{what}` did not print a JSON object: {error}")))
 }
 
 struct Group {
@@ -94,7 +94,7 @@ impl Group {
         if !parts.is_empty()
             && !["hosts", "vars", "children"].iter().any(|key| parts.contains_key(*key))
         {
-            // An old form: the variables of a host that is called like its group.
+            // Legacy format: the variables of a host that has the same name as its group.
             return Ok(Self {
                 hosts: vec![name.to_owned()],
                 vars: group.clone(),
@@ -117,7 +117,7 @@ fn nothing(mark: &Mark) -> Node {
     Node { value: Value::Null, mark: mark.clone() }
 }
 
-/// The tree of a value of JSON, whose depth its reader bounds.
+/// Converts a JSON value to a YAML node. The JSON parser bounds the depth.
 fn node(json: &Json, mark: &Mark) -> Node {
     let value = match json {
         Json::Null => Value::Null,

@@ -1,11 +1,11 @@
 //! Host ranges: `server[1:3]`, `[01:10]`, `[1:10:2]`, `[a:c]`, several in one name.
 
-/// Most hosts that one inventory may name.
+/// The maximum number of hosts in one inventory.
 pub(super) const HOSTS_MAX: usize = 100_000;
 
-/// All names that `text` stands for, in order; at least one.
+/// Expands the ranges in `text` to one or more names, in order.
 ///
-/// The second value of the error is the offset of the bad range in `text`, in characters.
+/// The error includes the character offset of the invalid range in `text`.
 pub(super) fn expand(text: &str) -> Result<Vec<String>, (String, usize)> {
     let mut names = vec![String::new()];
     let mut rest = text;
@@ -37,19 +37,19 @@ fn chars_to(text: &str, offset: usize) -> usize {
     text.get(..offset).map_or(0, |before| before.chars().count())
 }
 
-/// The items of what stands between the brackets.
+/// Expands the text between the brackets of a range.
 fn items(inside: &str) -> Result<Vec<String>, String> {
     let parts: Vec<&str> = inside.split(':').collect();
     let (first, last, step) = match parts.as_slice() {
         [first, last] => (*first, *last, "1"),
         [first, last, step] => (*first, *last, *step),
-        _ => return Err("it is `first:last` or `first:last:step`".to_owned()),
+        _ => return Err("expected `first:last` or `first:last:step`".to_owned()),
     };
     let step: usize = match step.parse() {
         Ok(step) if step > 0 => step,
-        _ => return Err(format!("the step `{step}` is no positive number")),
+        _ => return Err(format!("the step `{step}` is not a positive number")),
     };
-    // Ansible: a range without a first number begins at 0.
+    // As in Ansible, a range without a first number starts at 0.
     let first = if first.is_empty() { "0" } else { first };
     if last.is_empty() {
         return Err("the last item is missing".to_owned());
@@ -57,12 +57,12 @@ fn items(inside: &str) -> Result<Vec<String>, String> {
     match (letter(first), letter(last)) {
         (Some(a), Some(z)) if a.is_ascii_lowercase() == z.is_ascii_lowercase() => {
             if a > z {
-                return Err(format!("`{first}` is behind `{last}`"));
+                return Err(format!("`{first}` comes after `{last}`"));
             }
             Ok((a..=z).step_by(step).map(String::from).collect())
         }
         (None, None) => numbers(first, last, step),
-        _ => Err(format!("`{first}` and `{last}` are not of one kind")),
+        _ => Err(format!("`{first}` and `{last}` are not of the same kind")),
     }
 }
 
@@ -83,10 +83,10 @@ fn numbers(first: &str, last: &str, step: usize) -> Result<Vec<String>, String> 
     let (from, to) = (number(first)?, number(last)?);
     let padded = first.len() > 1 && first.starts_with('0');
     if padded && first.len() != last.len() {
-        return Err(format!("`{first}` and `{last}` must have as many digits when zeros lead"));
+        return Err(format!("zero-padded `{first}` and `{last}` must have the same number of digits"));
     }
     if from > to {
-        return Err(format!("`{first}` is behind `{last}`"));
+        return Err(format!("`{first}` comes after `{last}`"));
     }
     if (to - from) / step >= HOSTS_MAX {
         return Err(format!("more than {HOSTS_MAX} hosts"));
@@ -123,13 +123,13 @@ mod tests {
     #[test]
     fn bad_ranges_say_what_is_bad() {
         let cases = [
-            ("n[3:1]", "`3` is behind `1`", 1),
-            ("n[c:a]", "`c` is behind `a`", 1),
-            ("n[1:c]", "not of one kind", 1),
+            ("n[3:1]", "`3` comes after `1`", 1),
+            ("n[c:a]", "`c` comes after `a`", 1),
+            ("n[1:c]", "not of the same kind", 1),
             ("n[1:3", "`]` is missing", 1),
             ("n1:3]", "`[` is missing", 4),
             ("n[1]", "first:last", 1),
-            ("n[01:100]", "as many digits", 1),
+            ("n[01:100]", "same number of digits", 1),
             ("n[1:9:0]", "step", 1),
             ("n[1:]", "last item", 1),
             ("n[1:99999999]", "more than 100000", 1),

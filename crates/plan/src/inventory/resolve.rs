@@ -1,10 +1,10 @@
-//! From groups and hosts to the inventory: membership, precedence of variables, types.
+//! Resolves groups and hosts into an inventory: membership, variable precedence and typed settings.
 //!
-//! Precedence, the last wins (as Ansible's default): variables of `all` and of groups in the
-//! inventory, parents before children, then by priority and name; `group_vars/all`; `group_vars` of groups
-//! in the same order; variables beside the host; `host_vars`; what the run itself knows
-//! (`inventory_hostname`, `groups`, …); the command line. Files beside the playbook win over the same ones
-//! beside the inventory.
+//! Precedence from lowest to highest (Ansible's default): variables of `all` and of groups in the
+//! inventory, parents before children, then by priority and name; `group_vars/all`; `group_vars` of
+//! groups in the same order; inline host variables; `host_vars`; magic variables
+//! (`inventory_hostname`, `groups`, …); the command line. Files next to the playbook override the
+//! same files next to the inventory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,43 +23,43 @@ use super::model::{Host, Inventory};
 use super::source::Sources;
 use super::tree::{ALL, RawHost, Tree};
 
-/// The groups that give a role, the first of each being the name that playbooks use.
+/// The groups that assign each role. The first name is the one that playbooks use.
 pub(super) const ROLE_GROUPS: [(Role, [&str; 3]); 3] = [
     (Role::Server, ["servers", "server", "master"]),
     (Role::Agent, ["agents", "agent", "node"]),
     (Role::LoadBalancer, ["loadbalancers", "loadbalancer", "lb"]),
 ];
 
-/// Where findings about variables of the command line point.
+/// The file name shown in findings about command-line variables.
 pub(super) const COMMAND_LINE: &str = "--extra-vars";
 
-/// What the hosts are wanted for. The more it is, the more must be right.
+/// The intended use of the hosts. Each later variant requires stricter validation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
-    /// To see who they are.
+    /// Listing the hosts.
     Names,
-    /// To do something on them.
+    /// Running tasks on the hosts.
     Hosts,
-    /// To make a cluster of them.
+    /// Building a cluster from the hosts.
     #[default]
     Cluster,
 }
 
 impl Inventory {
-    /// Understands `sources` as a cluster. Pure. All that is wrong is found at once, in the order of the
-    /// files.
+    /// Resolves `sources` as a cluster inventory, without I/O. Reports all errors together, in file
+    /// order.
     pub fn resolve(sources: &Sources) -> Result<Self, Vec<Finding>> {
         Self::resolve_for(sources, Need::Cluster)
     }
 
-    /// Understands `sources`, as far as `need` goes.
+    /// Resolves `sources`, validating only as much as `need` requires.
     pub fn resolve_for(sources: &Sources, need: Need) -> Result<Self, Vec<Finding>> {
         let mut tree = Tree::read(&sources.inventory);
         let mut findings = std::mem::take(&mut tree.findings);
         if tree.is_circular {
             return Err(in_order(findings));
         }
-        // A host or group that could not be read is missing in what follows from all of them.
+        // Checks that span all hosts and groups are unreliable if one of them failed to parse.
         let complete = findings.is_empty();
         let mut warnings = sources.warnings.clone();
         warnings.append(&mut tree.warnings);
@@ -90,14 +90,14 @@ fn in_order(findings: Vec<Finding>) -> Vec<Finding> {
     findings.into_iter().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Every group's hosts, in Ansible's order.
+/// Returns the hosts of every group, in Ansible's order.
 fn members(tree: &Tree) -> BTreeMap<String, Vec<String>> {
     let mut groups: BTreeMap<String, Vec<String>> =
         tree.order.iter().map(|name| (name.clone(), tree.members(name))).collect();
     if !ROLE_GROUPS.iter().flat_map(|(_, names)| names).any(|name| groups.contains_key(*name)) {
         return groups;
     }
-    // Playbooks of a cluster may use one name for each role, whichever the inventory has.
+    // Cluster playbooks use one group name per role, whichever alias the inventory uses.
     for (_, names) in ROLE_GROUPS {
         let [canonical, ..] = names;
         let mut seen = BTreeSet::new();
@@ -108,11 +108,11 @@ fn members(tree: &Tree) -> BTreeMap<String, Vec<String>> {
     groups
 }
 
-/// How many groups stand above each group; `all` above every other.
+/// Returns the depth of each group. `all` is the ancestor of every other group.
 fn depths(tree: &Tree) -> BTreeMap<&str, usize> {
     let mut depths: BTreeMap<&str, usize> =
         tree.groups.keys().map(|name| (name.as_str(), usize::from(name != ALL))).collect();
-    // No group is below itself here, so this ends after as many rounds as there are levels.
+    // There are no cycles at this point, so the loop ends after one round per level.
     loop {
         let mut changed = false;
         for (name, group) in &tree.groups {
@@ -146,7 +146,7 @@ fn assemble(
             of_host.entry(host).or_default().insert(group.clone());
         }
     }
-    // As the files have them, and what is added to them behind.
+    // Groups in file order, followed by the added role groups.
     let added = groups.keys().filter(|name| !tree.groups.contains_key(*name));
     let ordered: serde_json::Map<String, Json> = tree
         .order
@@ -243,7 +243,7 @@ fn finish(
     }
 }
 
-/// The roles that a host has by its groups.
+/// Returns the roles that `groups` assign to a host.
 pub(super) fn roles(groups: &BTreeSet<String>) -> impl Iterator<Item = Role> {
     ROLE_GROUPS
         .iter()
@@ -251,7 +251,7 @@ pub(super) fn roles(groups: &BTreeSet<String>) -> impl Iterator<Item = Role> {
         .map(|(role, _)| *role)
 }
 
-/// The name of a role's group.
+/// Returns the name of a role's group.
 pub(super) fn role_group(role: Role) -> &'static str {
     match role {
         Role::Server => "servers",

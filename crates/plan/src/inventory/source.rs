@@ -1,4 +1,4 @@
-//! What an inventory is made of, already read and parsed, before anything is understood.
+//! The parsed but unresolved sources of an inventory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,49 +11,49 @@ use super::extra::ExtraVars;
 /// A parsed file.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// The file's name, as findings show it.
+    /// The file name shown in findings.
     pub name: String,
-    /// Its content.
+    /// The parsed content.
     pub document: Document,
-    /// It was encrypted: all in it is secret.
+    /// Whether the file was encrypted, which makes all its values secret.
     pub secret: bool,
 }
 
 impl Source {
-    /// A file that is no secret.
+    /// Creates an unencrypted source.
     pub fn new(name: impl Into<String>, document: Document) -> Self {
         Self { name: name.into(), document, secret: false }
     }
 }
 
-/// The files of variables in one directory.
+/// The variable files in one directory.
 #[derive(Clone, Debug, Default)]
 pub struct VarsFiles {
-    /// By group: the files of `group_vars`, in order.
+    /// The `group_vars` files of each group, in order.
     pub groups: BTreeMap<String, Vec<Source>>,
-    /// By host: the files of `host_vars`, in order.
+    /// The `host_vars` files of each host, in order.
     pub hosts: BTreeMap<String, Vec<Source>>,
 }
 
-/// All that an inventory is made of.
+/// All sources of an inventory.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// The inventory's files, in order.
     pub inventory: Vec<Source>,
-    /// `group_vars` and `host_vars` beside each part of the inventory, in order.
+    /// The `group_vars` and `host_vars` next to each inventory source, in order.
     pub beside_inventory: Vec<VarsFiles>,
-    /// Those beside the playbook, which win.
+    /// The variable files next to the playbook, which take precedence.
     pub beside_playbook: VarsFiles,
-    /// What `-e` gave.
+    /// The variables from `-e`.
     pub extra: ExtraVars,
-    /// The inventory's path, as a person gave it.
+    /// The inventory path as given by the user.
     pub file: String,
     /// Absolute paths of the files by their names, for `inventory_file` and `inventory_dir`.
     pub paths: BTreeMap<String, String>,
-    /// The inventory comes with the program.
+    /// Whether the inventory is built in.
     pub built_in: bool,
-    /// What variables may ask of this machine.
+    /// Access to the control node for templates.
     pub outside: Option<Arc<dyn Outside>>,
-    /// Findings that already came up while reading and do not stop anything.
+    /// Non-fatal findings from reading the files.
     pub warnings: Vec<Finding>,
 }

@@ -1,10 +1,10 @@
-//! `ansible_ssh_common_args` and its like: the arguments of `ssh(1)` that an inventory gives, as
-//! options of `ssh_config(5)`. Pure; what the options mean is not known here.
+//! Converts the `ssh(1)` arguments in `ansible_ssh_common_args` and related variables to
+//! `ssh_config(5)` options. Does no I/O and does not interpret the options.
 
-/// Flags of `ssh` that change nothing here.
+/// Flags of `ssh` that have no effect here.
 const WITHOUT_MEANING: [&str; 8] = ["-C", "-a", "-n", "-q", "-T", "-x", "-t", "-k"];
 
-/// What arguments say.
+/// Parsed `ssh` arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SshArgs {
     /// Keywords of `ssh_config(5)` with their values, in order.
@@ -13,9 +13,9 @@ pub(super) struct SshArgs {
     pub(super) config_file: Option<String>,
 }
 
-/// Adds what `text` says to `args`.
+/// Parses `text` and adds the result to `args`.
 pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
-    let words = shell_words::split(text).map_err(|_| "a quote is not closed".to_owned())?;
+    let words = shell_words::split(text).map_err(|_| "unclosed quote".to_owned())?;
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         let all_v = word.strip_prefix("-v").is_some_and(|rest| rest.chars().all(|c| c == 'v'));
@@ -50,11 +50,12 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
             }
             "-4" => ("addressfamily".to_owned(), "inet".to_owned()),
             "-6" => ("addressfamily".to_owned(), "inet6".to_owned()),
-            "-A" => return Err("`-A`: an agent is never forwarded".to_owned()),
+            "-A" => return Err("`-A`: the SSH agent is never forwarded".to_owned()),
             other => {
                 let shown: String = other.chars().take(20).collect();
                 return Err(format!(
-                    "`{shown}` is not supported; -o, -J, -p, -l, -i, -F, -4, -6 are"
+                    "`{shown}` is not supported; the supported flags are -o, -J, -p, -l, \
+                         -i, -F, -4 and -6"
                 ));
             }
         };

@@ -123,7 +123,8 @@ fn precedence_is_ansibles() {
         json!(found),
         json!(["extra", "parent", "child", "child file", "host", "host file", "extra"])
     );
-    // What belongs to all counts less than what belongs to a group, wherever it is.
+    // Variables of `all` have lower precedence than those of a group, regardless of their
+    // directory.
     assert_eq!(value(&inventory, "h1", "[h, i]"), json!([2, "play"]));
     assert_eq!(value(&inventory, "h1", "inventory_hostname"), json!("h1"));
     let host = inventory.host("h1").unwrap();
@@ -147,7 +148,7 @@ fn membership_and_order() {
     assert_eq!(members("a"), "n2 n3 zed");
     assert_eq!(members("ungrouped"), "lone");
     assert_eq!(inventory.children["a"], ["b", "c"]);
-    assert!(!inventory.groups.contains_key("servers"), "nothing says that it is a cluster");
+    assert!(!inventory.groups.contains_key("servers"), "the inventory has no role groups");
 }
 
 #[test]
@@ -171,12 +172,11 @@ fn what_ansible_takes_is_taken() {
     assert_eq!(inventory.cluster_name, "default");
     assert_eq!(
         report(&inventory.warnings),
-        "i.yml:2:55: `token` holds a secret in plain text \
-         (keep it in a file of its own with mode 0600 and pass that with `-e @file`)\n\
-         i.yml:2:67: `bad-name` cannot be a variable \
-         (a variable's name has letters, digits and `_`, a digit not first)\n\
-         i.yml:7:46: unknown key `more` in a group \
-         (it is ignored; a group has `hosts`, `vars` and `children`)"
+        "i.yml:2:55: `token` holds a secret in plain text (move it to a separate file \
+             with mode 0600 and pass that with `-e @file`)\ni.yml:2:67: `bad-name` is not a \
+             valid variable name (use letters, digits and `_`, and do not start with a \
+             digit)\ni.yml:7:46: unknown key `more` in a group (it is ignored; a group has \
+             `hosts`, `vars` and `children`)"
     );
 }
 
@@ -252,13 +252,13 @@ fn all_that_cannot_be_meant_is_found_at_once() {
 ";
     assert_eq!(
         refused(text),
-        "i.yml:3:5: unknown distribution `embeded` (did you mean `embedded`?)\n\
-         i.yml:4:5: `My Cluster` cannot be a cluster: it must be in lower case\n\
-         i.yml:10:10: bad range in `s[3:1]`: `3` is behind `1`\n\
-         i.yml:12:9: `Ünicode` cannot be a host: only letters, digits, `-`, `.` and `_` are allowed\n\
-         i.yml:13:7: unknown key `vras` in a group (did you mean `vars`?)\n\
-         i.yml:15:14: `hosts` must be a mapping, found a list \
-         (write each host as a key: `server1:`, its variables below it)"
+        "i.yml:3:5: unknown distribution `embeded` (did you mean `embedded`?)\ni.yml:4:5: \
+             `My Cluster` is not a valid cluster name: it must be in lower case\ni.yml:10:10: \
+             bad range in `s[3:1]`: `3` comes after `1`\ni.yml:12:9: `Ünicode` is not a valid \
+             host name: only letters, digits, `-`, `.` and `_` are allowed\ni.yml:13:7: \
+             unknown key `vras` in a group (did you mean `vars`?)\ni.yml:15:14: `hosts` must \
+             be a mapping, found a list (write each host as a key: `server1:`, its variables \
+             below it)"
     );
     let second = "all:
   vars:
@@ -279,30 +279,31 @@ fn all_that_cannot_be_meant_is_found_at_once() {
 ";
     assert_eq!(
         refused(second),
-        "i.yml:3:5: unknown distribution `embeded` (did you mean `embedded`?)\n\
-         i.yml:4:5: `My Cluster` cannot be a cluster: it must be in lower case\n\
-         i.yml:5:5: `token`: it has blanks or control characters\n\
-         i.yml:9:9: host `s1` is in two roles: servers and agents\n\
-         i.yml:9:14: `ansible_port`: it must be a whole number from 1 to 65535\n\
-         i.yml:10:14: host `s2` has the address and port s1:22 of `s1` on line 9\n\
-         i.yml:10:50: `ansible_user`: it must be one word without blanks, quotes and shell characters\n\
-         i.yml:11:9: `S3` cannot be a node's name: it must be in lower case\n\
-         i.yml:11:14: host `S3` has the address and port s1:22 of `s1` on line 9\n\
-         i.yml:12:14: `ansible_host`: `ansible_host` is undefined (in variable `ansible_host`: `nowhere` is undefined)\n\
-         i.yml:16:14: `ansible_connection`: a lab host needs `ansible_host`, a loopback address of its own (127.77.0.11)"
+        "i.yml:3:5: unknown distribution `embeded` (did you mean `embedded`?)\ni.yml:4:5: \
+             `My Cluster` is not a valid cluster name: it must be in lower case\ni.yml:5:5: \
+             `token`: must not contain whitespace or control characters\ni.yml:9:9: host `s1` \
+             is in two roles: servers and agents\ni.yml:9:14: `ansible_port`: it must be an \
+             integer from 1 to 65535\ni.yml:10:14: host `s2` has the same address and port \
+             (s1:22) as `s1` on line 9\ni.yml:10:50: `ansible_user`: it must be a single word \
+             without whitespace, quotes or shell characters\ni.yml:11:9: `S3` is not a valid \
+             node name: it must be in lower case\ni.yml:11:14: host `S3` has the same address \
+             and port (s1:22) as `s1` on line 9\ni.yml:12:14: `ansible_host`: `ansible_host` \
+             is undefined (in variable `ansible_host`: `nowhere` is undefined)\ni.yml:16:14: \
+             `ansible_connection`: a lab host needs a unique loopback address in \
+             `ansible_host` (such as 127.77.0.11)"
     );
 }
 
 #[test]
 fn single_refusals() {
     let cases = [
-        ("servers: {hosts: {}}", "i.yml:1:1: the group of servers has no hosts"),
-        ("a: {children: {b: {children: {a: }}}}", "the group `a` is below itself"),
-        ("a: {children: {all: }}", "i.yml:1:16: `all` cannot be below another group"),
+        ("servers: {hosts: {}}", "i.yml:1:1: the server group has no hosts"),
+        ("a: {children: {b: {children: {a: }}}}", "the group `a` is its own descendant"),
+        ("a: {children: {all: }}", "i.yml:1:16: `all` cannot be a child of another group"),
         ("[a, b]", "i.yml:1:1: an inventory must be a mapping, found a list"),
-        ("a b: {}", "`a b` cannot be a group"),
-        ("a: {hosts: {'-oProxyCommand=x': }}", "cannot be a host"),
-        ("a: {hosts: {'../../etc': }}", "cannot be a host"),
+        ("a b: {}", "`a b` is not a valid group name"),
+        ("a: {hosts: {'-oProxyCommand=x': }}", "is not a valid host name"),
+        ("a: {hosts: {'../../etc': }}", "is not a valid host name"),
         ("a: {hosts: {x: [1]}}", "the host `x` must be a mapping, found a list"),
         ("a: {hosts: {'n[1:200000]': }}", "more than 100000"),
         (
@@ -314,12 +315,12 @@ fn single_refusals() {
             "a: {hosts: {x: {ansible_become: maybe}}}",
             "i.yml:1:17: `ansible_become`: it must be `true`",
         ),
-        ("a: {hosts: {x: {ansible_host: '{{ ansible_host }}'}}}", "needs itself"),
+        ("a: {hosts: {x: {ansible_host: '{{ ansible_host }}'}}}", "refers to itself"),
         (
             "a: {hosts: {x: {cluster_name: a}, y: {cluster_name: b}}}",
             "differs between hosts `x` and `y`",
         ),
-        ("a: {hosts: {x: {ansible_host: [1]}}}", "it must be a text"),
+        ("a: {hosts: {x: {ansible_host: [1]}}}", "it must be a string"),
     ];
     for (text, part) in cases {
         let report = refused(text);
@@ -339,12 +340,12 @@ s1: {hosts: {lonely: }}
     let inventory = Inventory::resolve(&sources).unwrap();
     assert_eq!(
         report(&inventory.warnings),
-        "i.yml:1:1: 2 servers survive no more failures than 1 (an odd number of servers is better)\n\
-         i.yml:2:11: `s1` is a host and a group\n\
-         i.yml:3:10: `ansible_usr` has no meaning here and is ignored (did you mean `ansible_user`?)\n\
-         i.yml:3:26: `ansible_sftp_extra_args` has no meaning here and is ignored (did you mean `ansible_ssh_extra_args`?)\n\
-         i.yml:3:57: `token` holds a secret in plain text \
-         (keep it in a file of its own with mode 0600 and pass that with `-e @file`)"
+        "i.yml:1:1: 2 servers tolerate no more failures than 1 (use an odd number of \
+             servers)\ni.yml:2:11: `s1` is both a host and a group\ni.yml:3:10: `ansible_usr` \
+             is not supported and is ignored (did you mean `ansible_user`?)\ni.yml:3:26: \
+             `ansible_sftp_extra_args` is not supported and is ignored (did you mean \
+             `ansible_ssh_extra_args`?)\ni.yml:3:57: `token` holds a secret in plain text \
+             (move it to a separate file with mode 0600 and pass that with `-e @file`)"
     );
     assert_eq!(inventory.token.as_ref().map(crate::secret::Secret::expose), Some("t0ken"));
     assert_eq!(inventory.host("s1").unwrap().vars.get("token"), Some(&Var::Secret("t0ken".into())));
@@ -385,7 +386,8 @@ empty: {}
     ];
     for (pattern, expected) in cases {
         if pattern == "s[12]" {
-            // As in Ansible, digits in brackets at the end are a subscript, here of no group.
+            // As in Ansible, trailing digits in brackets are a subscript, here of a group that does
+            // not exist.
             assert!(inventory.select(pattern).is_err());
             continue;
         }
@@ -400,9 +402,9 @@ empty: {}
         ("servers:!nope", "no host or group matches `nope`"),
         (
             "servers[7]",
-            "the pattern `servers[7]` cannot be understood: the subscript is out of range",
+            "invalid pattern `servers[7]`: the subscript is out of range",
         ),
-        ("~(", "the pattern `~(` cannot be understood"),
+        ("~(", "invalid pattern `~(`"),
         ("@file", "files of host names are not supported"),
     ];
     for (pattern, part) in errors {
@@ -454,7 +456,7 @@ fn files_of_all_forms_are_read() {
     assert_eq!(number("a1", "b"), json!(1));
     let warnings = report(&inventory.warnings);
     assert!(warnings.contains("there is no group `servrs` for these variables"), "{warnings}");
-    assert!(warnings.contains("agents.yaml:1:1: is not read"), "{warnings}");
+    assert!(warnings.contains("agents.yaml:1:1: is ignored"), "{warnings}");
 
     write(root, "hosts.yml", "servers: {hosts: {s1: , s1: }}");
     write(root, "group_vars/all", "z: [");

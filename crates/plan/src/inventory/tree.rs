@@ -1,4 +1,4 @@
-//! Groups and hosts from the parsed files.
+//! Builds the group and host tree from the parsed inventory files.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,21 +13,21 @@ pub(super) const ALL: &str = "all";
 /// The group of hosts that are in no other group.
 pub(super) const UNGROUPED: &str = "ungrouped";
 
-/// The variable that decides between groups of one depth.
+/// The variable that orders groups of equal depth.
 const PRIORITY: &str = "ansible_group_priority";
 
-/// A group as the files have it.
+/// A group as defined in the files.
 #[derive(Clone, Debug)]
 pub(super) struct RawGroup {
-    /// Where it is first named.
+    /// The position where the group first appears.
     pub(super) mark: Option<Mark>,
-    /// Its own hosts, in order.
+    /// The direct member hosts, in order.
     pub(super) hosts: Vec<String>,
-    /// Its own variables, in order.
+    /// The group's inline variables, in order.
     pub(super) vars: Vec<Entry>,
-    /// Groups directly below it, in order.
+    /// The direct child groups, in order.
     pub(super) children: Vec<String>,
-    /// Of two groups of one depth the one with the higher priority wins.
+    /// Among groups of equal depth, the one with the higher priority takes precedence.
     pub(super) priority: i64,
 }
 
@@ -37,13 +37,13 @@ impl Default for RawGroup {
     }
 }
 
-/// A host as the files have it.
+/// A host as defined in the files.
 #[derive(Clone, Debug)]
 pub(super) struct RawHost {
     pub(super) name: String,
-    /// Where it is first named.
+    /// The position where the host first appears.
     pub(super) mark: Mark,
-    /// Its variables beside its name, in order.
+    /// The host's inline variables, in order.
     pub(super) vars: Vec<Entry>,
 }
 
@@ -51,21 +51,21 @@ pub(super) struct RawHost {
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     pub(super) groups: BTreeMap<String, RawGroup>,
-    /// Names of the groups, in the order of the files.
+    /// The group names, in file order.
     pub(super) order: Vec<String>,
-    /// In the order of the files.
+    /// The hosts, in file order.
     pub(super) hosts: Vec<RawHost>,
     index: BTreeMap<String, usize>,
-    /// Each group with each of its own hosts.
+    /// The pairs of group and direct member host.
     placed: BTreeSet<(String, String)>,
     pub(super) findings: Vec<Finding>,
     pub(super) warnings: Vec<Finding>,
-    /// A group is below itself: nothing can be inherited.
+    /// Whether the groups form a cycle, which makes inheritance impossible.
     pub(super) is_circular: bool,
 }
 
 impl Tree {
-    /// Reads all files; what is wrong in one does not hide what is wrong in another.
+    /// Reads all sources. Errors in one file do not hide errors in another.
     pub(super) fn read(sources: &[Source]) -> Self {
         let mut tree = Self::default();
         for name in [ALL, UNGROUPED] {
@@ -103,7 +103,7 @@ impl Tree {
     fn group(&mut self, entry: &Entry) {
         let name = entry.key.to_string();
         if let Some(problem) = group_name_problem(&name) {
-            let finding = entry.key_mark.finding(format!("`{name}` cannot be a group: {problem}"));
+            let finding = entry.key_mark.finding(format!("`{name}` is not a valid group name: {problem}"));
             self.findings.push(finding);
             return;
         }
@@ -126,7 +126,8 @@ impl Tree {
         }
     }
 
-    /// Ansible passes over a key that it does not know; one that is likely misspelt may have hosts below.
+    /// Reports an unknown group key. Ansible ignores such keys, but a likely misspelling is an
+    /// error because it may hide hosts.
     fn unknown_part(&mut self, part: &Entry, name: &str) -> Result<(), Finding> {
         let finding = part.key_mark.finding(format!("unknown key `{name}` in a group"));
         if let Some(near) = did_you_mean(name, ["hosts", "vars", "children"]) {
@@ -176,7 +177,7 @@ impl Tree {
         vars: &[Entry],
     ) -> Result<(), Finding> {
         if let Some(problem) = host_name_problem(&name) {
-            return Err(mark.finding(format!("`{name}` cannot be a host: {problem}")));
+            return Err(mark.finding(format!("`{name}` is not a valid host name: {problem}")));
         }
         if self.placed.insert((group.to_owned(), name.clone())) {
             self.group_mut(group).hosts.push(name.clone());
@@ -206,7 +207,7 @@ impl Tree {
                 _ => None,
             };
             self.group_mut(group).priority = priority.ok_or_else(|| {
-                entry.value.finding(format!("`{PRIORITY}`: it must be a whole number"))
+                entry.value.finding(format!("`{PRIORITY}`: it must be an integer"))
             })?;
         }
         Ok(())
@@ -219,7 +220,7 @@ impl Tree {
         for entry in &entries {
             let child = entry.key.to_string();
             if matches!(child.as_str(), ALL) {
-                let finding = entry.key_mark.finding("`all` cannot be below another group");
+                let finding = entry.key_mark.finding("`all` cannot be a child of another group");
                 self.findings.push(finding);
                 continue;
             }
@@ -232,7 +233,7 @@ impl Tree {
         Ok(())
     }
 
-    /// A group that is below itself.
+    /// Reports groups that are their own descendants.
     fn find_circles(&mut self) {
         let mut findings = Vec::new();
         for (name, group) in &self.groups {
@@ -241,14 +242,15 @@ impl Tree {
             if below.contains(name.as_str())
                 && let Some(mark) = &group.mark
             {
-                findings.push(mark.finding(format!("the group `{name}` is below itself")));
+                findings.push(mark.finding(format!("the group `{name}` is its own descendant")));
             }
         }
         self.is_circular = !findings.is_empty();
         self.findings.append(&mut findings);
     }
 
-    /// Groups below no other are below `all`; `ungrouped` has the hosts of no other group, and only those.
+    /// Makes groups without a parent children of `all`, and sets `ungrouped` to exactly the hosts
+    /// that are in no other group.
     fn gather(&mut self) {
         let mut has_parent: BTreeSet<&String> = BTreeSet::new();
         for group in self.groups.values() {
@@ -277,7 +279,7 @@ impl Tree {
         self.group_mut(UNGROUPED).hosts = alone;
     }
 
-    /// The group `name` and all groups below it, each once: first those right below, then theirs.
+    /// Returns the group `name` and its descendants in breadth-first order, without duplicates.
     pub(super) fn below<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
         let mut seen = BTreeSet::new();
         let mut order = Vec::new();
@@ -293,7 +295,7 @@ impl Tree {
         order
     }
 
-    /// The hosts of a group and of all below it, each once, in Ansible's order.
+    /// Returns the hosts of a group and its descendants in Ansible's order, without duplicates.
     pub(super) fn members(&self, name: &str) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let below = self.below(name);
@@ -302,7 +304,7 @@ impl Tree {
     }
 }
 
-/// The entries of a mapping; a bare text is one key: `hosts: web1`.
+/// Returns the entries of a mapping. A bare string is a single key: `hosts: web1`.
 fn entries(node: &Node, what: &str) -> Result<Vec<Entry>, Finding> {
     match &node.value {
         Value::String(text) => {
@@ -313,7 +315,7 @@ fn entries(node: &Node, what: &str) -> Result<Vec<Entry>, Finding> {
     }
 }
 
-/// Ansible's `host:22`: a name and a port. An address of IPv6 has a port only behind brackets.
+/// Splits Ansible's `host:22` into name and port. An IPv6 address needs brackets to have a port.
 fn split_port(key: &str) -> (&str, Option<u16>) {
     if let Some((address, port)) = key.strip_prefix('[').and_then(|rest| rest.split_once("]:"))
         && address.parse::<std::net::Ipv6Addr>().is_ok()
@@ -331,15 +333,15 @@ fn split_port(key: &str) -> (&str, Option<u16>) {
     }
 }
 
-/// Finds names that no template could use.
+/// Reports variable names that a template cannot use.
 pub(super) fn check_variable_names(entries: &[Entry], findings: &mut Vec<Finding>) {
     for entry in entries {
         if !is_variable_name(&entry.key) {
             findings.push(
                 entry
                     .key_mark
-                    .finding(format!("`{}` cannot be a variable", entry.key))
-                    .hint("a variable's name has letters, digits and `_`, a digit not first"),
+                    .finding(format!("`{}` is not a valid variable name", entry.key))
+                    .hint("use letters, digits and `_`, and do not start with a digit"),
             );
         }
     }

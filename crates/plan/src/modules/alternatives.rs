@@ -1,4 +1,4 @@
-//! `alternatives`: which of several programs a name stands for.
+//! The `alternatives` module: selects which of several programs a command name links to.
 
 use serde::Deserialize;
 
@@ -40,7 +40,7 @@ enum State {
     Absent,
 }
 
-/// What `update-alternatives --display` says.
+/// The parsed output of `update-alternatives --display`.
 #[derive(Default)]
 struct Known {
     manual: bool,
@@ -88,7 +88,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         if known.manual {
             plan.change(
                 run(&["update-alternatives", "--auto", name]),
-                format!("{name} was chosen by hand"),
+                format!("{name} is in manual mode"),
             );
         }
         return Ok(plan);
@@ -98,7 +98,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         if choice.is_some() {
             plan.change(
                 run(&["update-alternatives", "--remove", name, path]),
-                format!("{path} is one of {name}"),
+                format!("{path} is an alternative for {name}"),
             );
         }
         return Ok(plan);
@@ -106,26 +106,26 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let priority = args.priority.or(choice.map(|(_, priority)| *priority)).unwrap_or(50);
     if choice.is_none_or(|(_, known)| *known != priority) {
         if world.path(path, false)?.is_none() {
-            return Err(PlanError::failed(format!("{path} is not there")));
+            return Err(PlanError::failed(format!("{path} does not exist")));
         }
         let Some(link) = args.link.as_ref().or(known.link.as_ref()) else {
-            return Err(PlanError::failed(format!("`link` is missing: {name} has none yet")));
+            return Err(PlanError::failed(format!("`link` is required: {name} has no link yet")));
         };
         let priority = priority.to_string();
         let mut argv = vec!["update-alternatives", "--install", link, name, path, &priority];
         for each in &args.subcommands {
             argv.extend(["--slave", &each.link, &each.name, &each.path]);
         }
-        plan.change(run(&argv), format!("{path} is none of {name}, or has another priority"));
+        plan.change(run(&argv), format!("{path} is not an alternative for {name}, or has a different priority"));
     }
     if state == State::Selected && known.path.as_deref() != Some(path) {
         let set = run(&["update-alternatives", "--set", name, path]);
-        plan.change(set, format!("{name} is {}", known.path.as_deref().unwrap_or("not there")));
+        plan.change(set, format!("{name} is {}", known.path.as_deref().unwrap_or("not set")));
     }
     if state == State::Auto && known.manual {
         plan.change(
             run(&["update-alternatives", "--auto", name]),
-            format!("{name} was chosen by hand"),
+            format!("{name} is in manual mode"),
         );
     }
     Ok(plan)

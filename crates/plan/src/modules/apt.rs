@@ -1,4 +1,4 @@
-//! `apt`: packages of Debian and its kin.
+//! The `apt` module: manages packages on Debian and its derivatives.
 
 use serde::Deserialize;
 
@@ -7,8 +7,9 @@ use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, path_read, plain};
 use crate::protocol::{Change, CommandSpec};
 
-/// Fetches the lists first where the first word is `1`; else only when the work fails: a fresh host has
-/// none yet, and old ones name packages that the mirror has no more.
+/// Runs apt, updating the package lists first if the first argument is `1`. Otherwise it updates
+/// them and retries only after a failure: a new host has no lists yet, and stale lists name
+/// packages that the mirror has dropped.
 const SCRIPT: &str = r#"
 update=$1; shift
 if [ "$update" = 1 ]; then apt-get --quiet update || exit 1; fi
@@ -19,7 +20,7 @@ apt-get --quiet update >/dev/null 2>&1 && exec "$@"
 exit $code
 "#;
 
-/// How a file is treated that was changed by hand, when it is not said.
+/// The default dpkg options for locally modified configuration files.
 const DPKG_OPTIONS: &str = "force-confdef,force-confold";
 
 pub(super) static APT: Spec = Spec {
@@ -117,7 +118,7 @@ enum State {
 }
 
 impl Args {
-    /// `apt-get` with what counts for all its work.
+    /// Returns the `apt-get` command line with the options common to all operations.
     fn words(&self) -> Vec<String> {
         let mut words = vec!["apt-get".to_owned(), "--quiet".to_owned(), "--yes".to_owned()];
         let mut option = |text: String| words.extend(["-o".to_owned(), text]);
@@ -154,7 +155,7 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
         let mut words = args.words();
         words.extend(verb.iter().map(ToString::to_string));
         words.extend(names.iter().cloned());
-        // The lists are fetched once.
+        // Update the package lists only once.
         let first = if update && !fetched { "1" } else { "0" };
         fetched = true;
         plan.change(run(input, first, &words), reason);
@@ -166,7 +167,7 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             "dist" | "full" => &["dist-upgrade"],
             _ => &["upgrade", "--with-new-pkgs"],
         };
-        act(&mut plan, verb, &[], "packages may be old".to_owned());
+        act(&mut plan, verb, &[], "packages may be outdated".to_owned());
     }
     if let Some(deb) = &args.deb {
         let names = [deb.clone()];
@@ -192,10 +193,10 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
                 act(&mut plan, &["install"], &names, "there may be a newer version".to_owned());
             }
             State::BuildDep => {
-                act(&mut plan, &["build-dep"], &names, "what builds it may be missing".to_owned());
+                act(&mut plan, &["build-dep"], &names, "build dependencies may be missing".to_owned());
             }
             State::Fixed => {
-                act(&mut plan, &["--fix-broken", "install"], &names, "it may be broken".to_owned());
+                act(&mut plan, &["--fix-broken", "install"], &names, "dependencies may be broken".to_owned());
             }
             State::Absent => {
                 let left = |name: &String| {
@@ -210,15 +211,15 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             }
         }
     } else if args.autoremove {
-        act(&mut plan, &["autoremove"], &[], "some may be needed no more".to_owned());
+        act(&mut plan, &["autoremove"], &[], "some packages may no longer be needed".to_owned());
     }
     if args.clean || args.autoclean {
         let verb = if args.clean { "clean" } else { "autoclean" };
-        act(&mut plan, &[verb], &[], "packages that were fetched may be there".to_owned());
+        act(&mut plan, &[verb], &[], "the cache may contain downloaded packages".to_owned());
     }
     if update && is_alone && plan.changes.is_empty() {
         let words = ["apt-get", "--quiet", "update"].map(str::to_owned);
-        plan.change(run(input, "0", &words), "the lists may be old");
+        plan.change(run(input, "0", &words), "the package lists may be outdated");
     }
     plan.say("cache_updated", update && !plan.changes.is_empty());
     Ok(plan)
@@ -235,7 +236,7 @@ fn run(input: &Input, update: &str, words: &[String]) -> Change {
     Change::Run(CommandSpec { env, ..work })
 }
 
-/// Whether the lists were fetched less than `seconds` ago.
+/// Returns whether the package lists were updated less than `seconds` ago.
 fn is_fresh(world: &World, seconds: u64) -> Result<bool, PlanError> {
     if seconds == 0 {
         return Ok(false);
@@ -252,7 +253,7 @@ fn is_fresh(world: &World, seconds: u64) -> Result<bool, PlanError> {
     Ok(false)
 }
 
-/// What dpkg knows of a package.
+/// A package's entry in the dpkg database.
 struct Known {
     status: String,
     name: String,
@@ -261,7 +262,8 @@ struct Known {
 }
 
 impl Known {
-    /// Whether it is what `wanted` means: a name, with an architecture or a version.
+    /// Returns whether the package has `status` and matches `wanted`, a name with an optional
+    /// architecture and version.
     fn fits(&self, wanted: &str, status: &str) -> bool {
         let (name, version) = wanted.split_once('=').map_or((wanted, "*"), |pair| pair);
         let (name, architecture) = name.split_once(':').map_or((name, None), |(a, b)| (a, Some(b)));
@@ -272,7 +274,7 @@ impl Known {
     }
 }
 
-/// Whether `text` is as `pattern` says, in which a star stands for anything.
+/// Returns whether `text` matches `pattern`, in which `*` matches any string.
 fn like(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
     let Some(rest) = text.strip_prefix(head) else { return false };
@@ -286,7 +288,7 @@ fn installed(world: &World, names: &[String]) -> Result<Vec<Known>, PlanError> {
     let format = "--showformat=${db:Status-Status}\\t${Package}\\t${Architecture}\\t${Version}\\n";
     let plain = names.iter().map(|name| name.split('=').next().unwrap_or_default());
     let argv: Vec<&str> = ["dpkg-query", "--show", format, "--"].into_iter().chain(plain).collect();
-    // A status other than 0 only says that one is not known.
+    // A non-zero exit status only means that a package is unknown.
     let said = text(&world.output(&ask(&argv))?.stdout);
     let known = said.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split('\t').collect();
@@ -298,7 +300,7 @@ fn installed(world: &World, names: &[String]) -> Result<Vec<Known>, PlanError> {
     Ok(known.collect())
 }
 
-/// Whether the package in the file `path` is installed in that version.
+/// Returns whether the package file at `path` is installed in the same version.
 fn is_deb_installed(world: &World, path: &str) -> Result<bool, PlanError> {
     let format = "--showformat=${Package}=${Version}";
     let Some(name) = world.said(&["dpkg-deb", "--show", format, path])? else { return Ok(false) };

@@ -1,4 +1,4 @@
-//! `apt_repository`: where apt's packages come from.
+//! The `apt_repository` module: manages apt's package sources.
 
 use serde::Deserialize;
 
@@ -8,7 +8,7 @@ use super::tools::run;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
 use crate::protocol::{Change, Observed, Read};
 
-/// Where apt looks for sources.
+/// The main apt sources list.
 const SOURCES: &str = "/etc/apt/sources.list";
 
 pub(super) static APT_REPOSITORY: Spec = plain(
@@ -41,7 +41,8 @@ struct Args {
     filename: Option<String>,
 }
 
-/// A line of a list of sources: whether it counts, and the source with single blanks.
+/// Parses a line of a sources list into whether it is enabled and the source with normalized
+/// whitespace.
 fn source(line: &str) -> Option<(bool, String)> {
     let line = line.trim();
     let (enabled, line) = match line.strip_prefix('#') {
@@ -52,7 +53,7 @@ fn source(line: &str) -> Option<(bool, String)> {
     matches!(words.first(), Some(&"deb" | &"deb-src")).then(|| (enabled, words.join(" ")))
 }
 
-/// The name that Ansible gives the file of a source: its address, without what is not a letter or digit.
+/// Returns the file name that Ansible uses for a source: its URL, reduced to letters and digits.
 fn list_name(source: &str) -> String {
     let source = match (source.find('['), source.find(']')) {
         (Some(from), Some(to)) if from < to => {
@@ -86,13 +87,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             let argv = [&["add-apt-repository", "--yes"], remove, &[args.repo.as_str()]].concat();
             plan.change(
                 run(&argv),
-                format!("{} is {}there", args.repo, if there { "" } else { "not " }),
+                format!("{} is {}present", args.repo, if there { "" } else { "not " }),
             );
         }
         return Ok(plan);
     }
     let Some((_, wanted)) = source(&args.repo).filter(|(enabled, _)| *enabled) else {
-        let why = format!("`{}` is no source as in `deb URL SUITE COMPONENT…`", args.repo);
+        let why = format!("`{}` is not a valid source: expected `deb URL SUITE COMPONENT…`", args.repo);
         return Err(PlanError::failed(why));
     };
     let is = |line: &str| source(line).filter(|(_, source)| *source == wanted);
@@ -114,7 +115,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             if lines.is_empty() && path != SOURCES {
                 plan.change(
                     Change::Remove { path: path.clone() },
-                    format!("{path} has the source"),
+                    format!("{path} contains the source"),
                 );
                 continue;
             }
@@ -143,7 +144,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// The texts of all lists of sources.
+/// Returns the path and content of every sources list.
 fn lists(world: &World) -> Result<Vec<(String, String)>, PlanError> {
     let pattern = format!("{SOURCES}.d/*.list");
     let names = match world.get(&Read::Glob { pattern })? {

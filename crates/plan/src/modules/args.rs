@@ -8,7 +8,8 @@ use super::types::{Input, ModulePlan, PlanError};
 use crate::cluster::layout::K3sNode;
 use crate::protocol::{Change, PathFacts, PathKind};
 
-/// Keys of a module that makes or edits files: its own, those of [`Attributes`], and labels.
+/// Lists the argument keys of a module that creates or edits files: the given keys, those of
+/// [`Attributes`], and the label keys.
 macro_rules! file_keys {
     ($($key:literal),* $(,)?) => {
         &[
@@ -19,17 +20,17 @@ macro_rules! file_keys {
 }
 pub(super) use file_keys;
 
-/// A text argument, if it is known.
+/// Returns the first of `keys` that is present, if it is a string.
 pub(super) fn text<'a>(args: &'a Map<String, Json>, keys: &[&str]) -> Option<&'a str> {
     keys.iter().find_map(|key| args.get(*key)).and_then(Json::as_str)
 }
 
-/// The K3s node that the run filled in, if the host has one.
+/// Returns the K3s node settings that the run injected, if the host has any.
 pub(super) fn k3s_node(args: &Map<String, Json>) -> Option<K3sNode> {
     args.get("k3s").and_then(|node| K3sNode::deserialize(node).ok())
 }
 
-/// Whether something shall be there.
+/// The desired presence of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
@@ -38,7 +39,7 @@ pub(super) enum State {
     Absent,
 }
 
-/// Owner or group: a name, or a number.
+/// An owner or group, as a name or a numeric ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Who(pub(super) String);
 
@@ -52,7 +53,7 @@ impl<'de> Deserialize<'de> for Who {
     }
 }
 
-/// Mode, owner and group of a file. Read beside a module's own arguments.
+/// The mode, owner and group of a file, decoded alongside a module's own arguments.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct Attributes {
     pub(super) mode: Option<Mode>,
@@ -73,7 +74,7 @@ impl Attributes {
         self.group.as_ref().map(|who| who.0.clone())
     }
 
-    /// Adds the change that corrects what is at `path`, if one differs.
+    /// Adds a change that sets the attributes of `path`, if any of them differs.
     pub(super) fn correct(&self, plan: &mut ModulePlan, path: &str, facts: &PathFacts) {
         let mut reasons = Vec::new();
         let is_directory = facts.kind == PathKind::Directory;

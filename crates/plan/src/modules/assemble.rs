@@ -1,4 +1,4 @@
-//! `assemble`: a file out of the parts in a directory, in the order of their names.
+//! The `assemble` module: concatenates the fragments in a directory into one file, in name order.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -60,7 +60,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                 match &file.content {
                     LocalContent::Short(bytes) => parts.push(bytes.clone()),
                     LocalContent::Long(_) => {
-                        let why = format!("the part {} is too long", file.path);
+                        let why = format!("the fragment {} is too large", file.path);
                         return Err(PlanError::Failed(why));
                     }
                 }
@@ -71,7 +71,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let names = match world.get(&Read::Directory { path: src.clone() })? {
             Observed::Names(Some(names)) => names,
             Observed::Names(None) => {
-                return Err(PlanError::failed(format!("there is no directory {src}")));
+                return Err(PlanError::failed(format!("the directory {src} does not exist")));
             }
             other => return Err(odd(other)),
         };
@@ -83,7 +83,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
         world.need(files.iter().map(|path| file_read(path)))?;
         for path in &files {
-            // A directory in it is no part.
+            // Subdirectories are skipped.
             if let Some(Observed::File(Some(bytes))) = world.peek(&file_read(path)) {
                 parts.push(bytes.clone());
             }
@@ -105,7 +105,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// The parts one after another, each on a line of its own where a delimiter is between them.
+/// Concatenates the fragments, each starting on a new line, with the optional delimiter between
+/// them.
 fn joined(parts: &[Bytes], delimiter: Option<&str>) -> Bytes {
     let mut whole = Vec::new();
     for part in parts {

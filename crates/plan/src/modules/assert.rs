@@ -1,4 +1,4 @@
-//! `assert`: the task fails when one of its expressions is not true.
+//! The `assert` module: fails the task if one of its expressions is false.
 
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -26,7 +26,7 @@ struct Args {
     quiet: bool,
 }
 
-/// An expression with its value, as [`Spec::expressions`] come.
+/// An expression and its value, in the form in which [`Spec::expressions`] are passed.
 #[derive(Deserialize)]
 struct Judged {
     expression: String,
@@ -40,7 +40,8 @@ fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
         plan.say("assertion", judged.expression.as_str());
         plan.say("evaluated_to", false);
         let message = args.fail_msg.map(said);
-        // Who registers it gets Ansible's words, who looks on the reason.
+        // The registered result has Ansible's message, while the displayed failure names the
+        // expression.
         plan.say("msg", message.as_deref().unwrap_or("Assertion failed"));
         plan.failed =
             Some(message.unwrap_or_else(|| format!("`{}` is not true", judged.expression)));
@@ -51,7 +52,7 @@ fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// A message: a text, or a list of lines.
+/// Converts a message, either a string or a list of lines, to a string.
 fn said(message: Json) -> String {
     match message {
         Json::String(text) => text,

@@ -1,4 +1,5 @@
-//! `async_status`: how a command is that was started in the background, and how one is started so.
+//! The `async_status` module, which reports the status of a background job, and the wrapper that
+//! starts such jobs.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -7,17 +8,17 @@ use super::args::text;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::protocol::{Change, CommandSpec, Observed, Read};
 
-/// Seconds that a look may take, in milliseconds.
+/// The timeout of a status query, in milliseconds.
 const LOOK_MS: u64 = 60_000;
 
-/// Starts what follows the number of seconds that it may take, under the name `$0`.
+/// A script that starts a job named `$0`. Its arguments are the timeout in seconds and the command.
 const START: &str = r#"d="${HOME:-/tmp}/.k3sup-rs-jobs"; mkdir -p "$d" && chmod 700 "$d" || exit 1
 l=$1; shift; f="$d/$0"; : >"$f.out"
 s=; command -v setsid >/dev/null && s=setsid
 $s sh -c 'f=$1; l=$2; shift 2; timeout "$l" "$@" >"$f.out" 2>"$f.err"
 echo $? >"$f.new"; mv "$f.new" "$f.rc"' sh "$f" "$l" "$@" </dev/null >/dev/null 2>&1 &"#;
 
-/// Prints the status and the length of the output, then output and errors.
+/// A script that prints a job's exit status and stdout length, then its stdout and stderr.
 const LOOK: &str = r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"
 if [ -e "$f.rc" ]; then echo "$(cat "$f.rc") $(wc -c <"$f.out")"; cat "$f.out" "$f.err"
 elif [ -e "$f.out" ]; then echo runs
@@ -28,7 +29,8 @@ const FORGET: &str = r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"; rm -f "$f.out" "$f.
 pub(super) static ASYNC_STATUS: Spec =
     plain("async_status", &["jid", "mode"], &["jid"], observe, plan);
 
-/// `command` as one that goes on by itself as the job `id` and is ended after `seconds`.
+/// Wraps `command` so that it runs in the background as the job `id` and is terminated after
+/// `seconds`.
 pub fn in_background(command: &mut CommandSpec, id: &str, seconds: u32) {
     let start = ["/bin/sh", "-c", START, id, &seconds.to_string()].map(str::to_owned);
     command.argv.splice(0..0, start);
@@ -58,7 +60,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     plan.say("ansible_job_id", args.jid.as_str());
     if args.mode.as_deref() == Some("cleanup") {
-        plan.change(Change::Run(script(FORGET, &args.jid)), "it is to be forgotten");
+        plan.change(Change::Run(script(FORGET, &args.jid)), "cleanup of the job was requested");
         return Ok(plan);
     }
     let output = match world.get(&Read::Command(script(LOOK, &args.jid)))? {
@@ -74,7 +76,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     plan.say("finished", numbers.is_some());
     let Some((status, length)) = numbers else {
         if first != "runs" {
-            plan.failed = Some(format!("there is no job {}", args.jid));
+            plan.failed = Some(format!("job {} does not exist", args.jid));
         }
         return Ok(plan);
     };
@@ -85,10 +87,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         plan.say(&format!("{name}_lines"), text.lines().collect::<Vec<_>>());
     }
     plan.say("rc", status);
-    // What was started changed something, and says so here.
+    // A finished job is reported as changed.
     plan.say("changed", true);
     if status != 0 {
-        plan.failed = Some(format!("the command ended with status {status}"));
+        plan.failed = Some(format!("the command exited with status {status}"));
     }
     Ok(plan)
 }

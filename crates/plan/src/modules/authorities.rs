@@ -1,4 +1,4 @@
-//! `authorities`: a directory on a server has the successors of K3s's CAs.
+//! The `authorities` module: generates the replacements for K3s's CAs in a directory on a server.
 
 use serde::Deserialize;
 
@@ -20,7 +20,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let Args { path, data_dir } = input.decode()?;
     let mut plan = ModulePlan::default();
     if world.path(&path, false)?.is_none() {
-        plan.change(Change::MakeK3sAuthorities { data_dir, path }, "there are no new CAs yet");
+        plan.change(Change::MakeK3sAuthorities { data_dir, path }, "the new CAs do not exist yet");
     }
     Ok(plan)
 }

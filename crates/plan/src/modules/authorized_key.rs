@@ -1,4 +1,4 @@
-//! `authorized_key`: keys that let somebody log in as a user.
+//! The `authorized_key` module: manages the SSH keys that may log in as a user.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -10,7 +10,7 @@ use super::paths::parent;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::protocol::{Change, HttpRequest, Observed, Read};
 
-/// Kinds of keys, which tell where the options before them end (sshd(8)).
+/// Key type prefixes, which mark the end of the options in a line (sshd(8)).
 const KINDS: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];
 
 pub(super) static AUTHORIZED_KEY: Spec = plain(
@@ -46,11 +46,11 @@ struct Args {
     validate_certs: Option<bool>,
 }
 
-/// A line of the file that has a key.
+/// A key entry in an `authorized_keys` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Key {
     options: String,
-    /// Its kind and itself.
+    /// The key type and the key data.
     words: String,
     comment: String,
 }
@@ -61,7 +61,7 @@ impl Key {
         if line.starts_with('#') {
             return None;
         }
-        // Options may have blanks in quotes; the kind is the first word that is one.
+        // Options may contain quoted spaces, so find the first unquoted word that is a key type.
         let mut quoted = false;
         let mut start = 0;
         let mut kind = None;
@@ -103,7 +103,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let Some(user) = world.user(&args.user)? else {
-        return Err(PlanError::failed(format!("there is no user {}", args.user)));
+        return Err(PlanError::failed(format!("user {} does not exist", args.user)));
     };
     let path = match &args.path {
         Some(path) => world.place(input, path)?,
@@ -127,7 +127,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                     *mode = 0o600;
                     (*its, *whose) = (owner.clone(), group.clone());
                 }
-                // Only the directory of the user's own keys is theirs.
+                // The user owns the directory only if `manage_dir` is set.
                 Change::MakeDirectory { mode, owner: its, group: whose, .. }
                     if args.manage_dir.unwrap_or(true) =>
                 {
@@ -146,7 +146,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// The keys that are meant: of the text itself, or of the address that it is.
+/// Parses the keys in the `key` argument, downloading them first if it is a URL.
 fn keys(input: &Input, world: &World, args: &Args) -> Result<Vec<Key>, PlanError> {
     let text = if ["http://", "https://"].iter().any(|scheme| args.key.starts_with(scheme)) {
         let request = HttpRequest {
@@ -176,7 +176,7 @@ fn keys(input: &Input, world: &World, args: &Args) -> Result<Vec<Key>, PlanError
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
         let Some(mut key) = Key::parse(line) else {
             let shown: String = line.chars().take(40).collect();
-            return Err(PlanError::failed(format!("`{shown}` is no public key")));
+            return Err(PlanError::failed(format!("`{shown}` is not a public key")));
         };
         if let Some(options) = &args.key_options {
             key.options.clone_from(options);

@@ -1,4 +1,4 @@
-//! `binary`: this very program at a path of the host, as a copy of the pushed executor.
+//! The `binary` module: installs this program on the host by copying the pushed executor.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -10,7 +10,7 @@ use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
 use crate::cluster::rolling::skew;
 use crate::protocol::{CommandSpec, Observed, Read};
 
-/// How long a binary may take to say its version, in milliseconds.
+/// The timeout for querying a binary's version, in milliseconds.
 const VERSION_TIMEOUT_MS: u64 = 10_000;
 
 pub(super) static BINARY: Spec =
@@ -32,7 +32,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let facts = world.facts()?;
     if let Some(newer) = newer(world, &args.path, &facts.executor_sha256)? {
         let kept = format!(
-            "{} is {newer}, newer than this program ({}), and is kept",
+            "{} is version {newer}, newer than this program ({}), and is kept",
             args.path,
             crate::version::own()
         );
@@ -55,8 +55,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     content::plan(input, world, wanted)
 }
 
-/// The version of what is at `path`, if that is another build and a newer one: whoever upgraded it does
-/// not want it back as it was because of an older control machine.
+/// Returns the version of the binary at `path` if it is a different, newer build. An older control
+/// node must not undo an upgrade.
 fn newer(world: &World, path: &str, ours: &str) -> Result<Option<String>, PlanError> {
     let there = world.path(path, true)?;
     let other = there.and_then(|facts| facts.sha256.as_deref()).is_some_and(|hash| hash != ours);
@@ -71,7 +71,7 @@ fn newer(world: &World, path: &str, ours: &str) -> Result<Option<String>, PlanEr
     if !world.has(&read) {
         return Err(PlanError::Missing(vec![read]));
     }
-    // What does not run is none to keep.
+    // A binary that does not run is not worth keeping.
     let Some(Observed::Output(output)) = world.peek(&read) else { return Ok(None) };
     let said: Option<Json> = serde_json::from_slice(&output.stdout).ok();
     let version = said.as_ref().and_then(|said| said.get("version")).and_then(Json::as_str);

@@ -1,4 +1,4 @@
-//! `blockinfile`: lines between two marks in a text of somebody else's.
+//! The `blockinfile` module: manages a block of lines between two markers in a file.
 
 use serde::Deserialize;
 
@@ -56,7 +56,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: Edited = input.decode()?;
     if args.insertafter.is_some() && args.insertbefore.is_some() {
-        return Err(PlanError::failed("`insertafter` and `insertbefore` exclude each other"));
+        return Err(PlanError::failed("`insertafter` and `insertbefore` are mutually exclusive"));
     }
     let Some(text) = Text::of(input, world, &file, args.state, args.create)? else {
         let mut plan = ModulePlan::default();
@@ -81,7 +81,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// `text` with the block where it belongs, and nowhere else.
+/// Returns `text` with the block inserted, updated or removed.
 fn with_block(text: &str, args: &Args) -> Result<String, String> {
     let marker = args.marker.as_deref().unwrap_or("# {mark} ANSIBLE MANAGED BLOCK");
     let mark = |word: &Option<String>, default: &str| {
@@ -106,7 +106,7 @@ fn with_block(text: &str, args: &Args) -> Result<String, String> {
         }
         _ => insertion(text, &lines, args)?,
     };
-    // The line before the block ends, whatever it was.
+    // Make sure that the line before the block ends with a newline.
     if let Some(previous) = lines.get_mut(..place) {
         close(previous);
     }
@@ -124,7 +124,7 @@ fn with_block(text: &str, args: &Args) -> Result<String, String> {
     Ok(lines.concat())
 }
 
-/// Where a new block goes.
+/// Returns the line index at which a new block is inserted.
 fn insertion(text: &str, lines: &[String], args: &Args) -> Result<usize, String> {
     let (anchor, behind) = match (&args.insertafter, &args.insertbefore) {
         (Some(anchor), _) if anchor != "EOF" => (anchor, 1),
@@ -134,7 +134,7 @@ fn insertion(text: &str, lines: &[String], args: &Args) -> Result<usize, String>
     };
     let pattern = Pattern::new(anchor, Flags::default())?;
     if anchor.starts_with("(?m)") {
-        // Such a pattern may go over several lines.
+        // A multiline pattern may span several lines.
         let found = pattern.search(text)?.and_then(|found| found.get(0));
         let at = found.map(|found| if behind == 1 { found.end() } else { found.start() });
         let line = at.map(|at| text.get(..at).unwrap_or_default().matches('\n').count());
@@ -165,7 +165,7 @@ mod tests {
         let first = edit(json!({"block": "x\ny"}), text);
         assert_eq!(first, format!("a\nb\n{}", with("x\ny\n")));
         let moved = edit(json!({"block": "z\n", "insertbefore": "BOF"}), &first);
-        assert_eq!(moved, format!("a\nb\n{}", with("z\n")), "it stays where it is");
+        assert_eq!(moved, format!("a\nb\n{}", with("z\n")), "an existing block is not moved");
         assert_eq!(edit(json!({"state": "absent"}), &first), text);
         assert_eq!(edit(json!({"block": ""}), &first), text);
         for (args, after) in [

@@ -1,4 +1,4 @@
-//! What `uri` sends: a text, JSON, a form, or a form with files.
+//! Builds request bodies for `uri`: raw text, JSON, URL-encoded forms and multipart forms.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ use super::types::{Input, LocalContent, PlanError, World, odd};
 use crate::protocol::Observed;
 use crate::template::{json_text, plain_text};
 
-/// Letters of a line of base64 in a message (RFC 2045).
+/// The length of a base64 line in a MIME message (RFC 2045).
 const LINE: usize = 76;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -27,13 +27,13 @@ pub(super) enum Format {
     FormMultipart,
 }
 
-/// What is sent, and what kind of thing it is.
+/// A request body and its content type.
 pub(super) struct Body {
     pub(super) bytes: Bytes,
     pub(super) kind: Option<String>,
 }
 
-/// `body` in `format`.
+/// Encodes `body` in `format`.
 pub(super) fn body(
     input: &Input,
     world: &World,
@@ -53,7 +53,7 @@ pub(super) fn body(
     Ok(Body { bytes: Bytes::from(text), kind: kind.map(str::to_owned) })
 }
 
-/// Names and values as a form sends them.
+/// Encodes names and values as a URL-encoded form.
 fn form(body: &Json) -> Result<String, PlanError> {
     let wrong = || PlanError::failed("`body` must be a mapping or a list of pairs");
     let pairs: Vec<(&str, &Json)> = match body {
@@ -77,7 +77,7 @@ fn form(body: &Json) -> Result<String, PlanError> {
     Ok(words.join("&"))
 }
 
-/// `text` as a form has it: blanks as `+`, all that is special as `%XX`.
+/// Form-encodes `text`: spaces as `+`, special characters as `%XX`.
 fn quoted(text: &str) -> String {
     let each = |byte: u8| match byte {
         b' ' => "+".to_owned(),
@@ -89,7 +89,7 @@ fn quoted(text: &str) -> String {
     text.bytes().map(each).collect()
 }
 
-/// A field that is a file, or has a kind.
+/// A multipart field that is a file or has a MIME type.
 #[derive(Deserialize)]
 struct Field {
     filename: Option<String>,
@@ -98,7 +98,7 @@ struct Field {
     multipart_encoding: Option<String>,
 }
 
-/// A form with files, its fields by name (RFC 7578).
+/// Encodes a multipart form, with its fields sorted by name (RFC 7578).
 fn multipart(input: &Input, world: &World, body: &Json) -> Result<Body, PlanError> {
     let Json::Object(fields) = body else {
         return Err(PlanError::failed("`body` must be a mapping for `form-multipart`"));
@@ -109,7 +109,7 @@ fn multipart(input: &Input, world: &World, body: &Json) -> Result<Body, PlanErro
     for (name, value) in sorted {
         parts.push(part(input, world, name, value)?);
     }
-    // A line that no part has.
+    // The boundary must not occur in any part.
     let boundary = parts.iter().fold(Sha256::new(), Sha256::chain_update);
     let boundary = format!("=={}==", hex::encode(boundary.finalize()));
     let mut bytes = BytesMut::new();
@@ -123,7 +123,7 @@ fn multipart(input: &Input, world: &World, body: &Json) -> Result<Body, PlanErro
     Ok(Body { bytes: bytes.freeze(), kind: Some(kind) })
 }
 
-/// One field with its headers.
+/// Encodes one field with its headers.
 fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes, PlanError> {
     let failed = |why: String| PlanError::failed(format!("the field `{name}` of `body`: {why}"));
     let field = match value {
@@ -134,7 +134,7 @@ fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes,
             mime_type: Some("text/plain".to_owned()),
             multipart_encoding: None,
         },
-        _ => return Err(failed("must be a text or a mapping".to_owned())),
+        _ => return Err(failed("must be a string or a mapping".to_owned())),
     };
     let guess = || {
         let kind = mime_guess::from_path(field.filename.as_deref().unwrap_or_default());
@@ -154,11 +154,11 @@ fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes,
                 }
                 "7or8bit" => {
                     let bits = if bytes.is_ascii() { "7bit" } else { "8bit" };
-                    // Writing into a text does not fail.
+                    // Writing to a `String` cannot fail.
                     let _ = write!(headers, "Content-Transfer-Encoding: {bits}\r\n");
                     bytes
                 }
-                other => return Err(failed(format!("there is no `multipart_encoding` {other}"))),
+                other => return Err(failed(format!("unknown `multipart_encoding` {other}"))),
             }
         }
     };
@@ -174,7 +174,7 @@ fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes,
     Ok([Bytes::from(headers), content].concat().into())
 }
 
-/// What is in `file`, of the control machine or of the host.
+/// Returns the content of `file`, from the control node or the host.
 fn file_of(input: &Input, world: &World, file: &str) -> Result<Bytes, PlanError> {
     let sent = input.tree.iter().flat_map(|tree| &tree.files).find(|sent| sent.path == file);
     if let Some(LocalContent::Short(bytes)) = sent.map(|sent| &sent.content) {
@@ -182,12 +182,12 @@ fn file_of(input: &Input, world: &World, file: &str) -> Result<Bytes, PlanError>
     }
     match world.get(&file_read(&world.place(input, file)?))? {
         Observed::File(Some(bytes)) => Ok(bytes.clone()),
-        Observed::File(None) => Err(PlanError::failed(format!("{file} is not there"))),
+        Observed::File(None) => Err(PlanError::failed(format!("{file} does not exist"))),
         other => Err(odd(other)),
     }
 }
 
-/// `bytes` in base64, in lines.
+/// Encodes `bytes` as line-wrapped base64.
 fn lines(bytes: &[u8]) -> String {
     let text = base64::engine::general_purpose::STANDARD.encode(bytes);
     let mut lines = String::with_capacity(text.len() + text.len() / LINE * 2);

@@ -1,12 +1,13 @@
-//! Arguments as typed values. What a template or an old playbook gives as text is taken as what is asked
-//! for, as Ansible does: `"yes"` for a truth, `"5"` for a number, `a, b` for a list.
+//! Deserializes module arguments with Ansible's type coercion. Strings from templates or old
+//! playbooks are converted to the requested type: `"yes"` to a boolean, `"5"` to a number, `a, b`
+//! to a list.
 
 use serde::de::value::{Error, MapDeserializer, SeqDeserializer, StringDeserializer};
 use serde::de::{Error as _, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::Value as Json;
 
-/// A value that is taken leniently.
+/// A JSON value that is coerced to the requested type when deserialized.
 pub(super) struct Lenient(pub(super) Json);
 
 impl IntoDeserializer<'_, Error> for Lenient {
@@ -25,7 +26,7 @@ impl Lenient {
             Json::Bool(true) => Ok("True".to_owned()),
             Json::Bool(false) => Ok("False".to_owned()),
             Json::Null => Ok(String::new()),
-            Json::Array(_) | Json::Object(_) => Err(Error::custom("must be a text")),
+            Json::Array(_) | Json::Object(_) => Err(Error::custom("must be a string")),
         }
     }
 
@@ -49,7 +50,7 @@ impl Lenient {
     fn whole(&self) -> Option<i64> {
         match &self.0 {
             Json::Number(number) => number.as_i64().or_else(|| {
-                // `4 / 2` is a number with a point.
+                // In a template, `4 / 2` yields a float.
                 let number = number.as_f64()?;
                 format!("{number}").parse().ok()
             }),
@@ -59,7 +60,7 @@ impl Lenient {
     }
 }
 
-/// Whole numbers: a visitor that does not take one says what it wants.
+/// Implements the integer methods. The visitor reports values that are out of its range.
 macro_rules! whole {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -68,7 +69,7 @@ macro_rules! whole {
                     Ok(number) => visitor.visit_u64(number),
                     Err(_) => visitor.visit_i64(number),
                 },
-                None => Err(Error::custom("must be a whole number")),
+                None => Err(Error::custom("must be an integer")),
             }
         })*
     };
@@ -233,10 +234,10 @@ mod tests {
         assert_eq!(args, Args { force: true, port: 80, names, line: "5".into(), state, any });
         for (key, value, why) in [
             ("force", json!("maybe"), "yes or no"),
-            ("port", json!("http"), "whole number"),
+            ("port", json!("http"), "an integer"),
             ("port", json!(70000), "70000"),
             ("names", json!({}), "a list"),
-            ("line", json!([1]), "a text"),
+            ("line", json!([1]), "a string"),
             ("state", json!("here"), "here"),
         ] {
             let mut args = json!({ "force": 1, "port": 1, "names": [], "line": "", "any": 1 });

@@ -1,5 +1,5 @@
-//! `command`, `shell`, `raw` and `script`: a program that is run. The one kind of task that always says
-//! "changed", unless `creates`, `removes` or `changed_when` know better.
+//! The `command`, `shell`, `raw` and `script` modules, which run a program. They are the only tasks
+//! that always report "changed", unless `creates`, `removes` or `changed_when` overrides that.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::protocol::{Change, CommandSpec, Done, Observed, Output, Read};
 use crate::template::plain_text;
 
-/// A command is killed after this many seconds when `timeout` is not given: a day.
+/// The default `timeout` in seconds (one day), after which a command is killed.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 24 * 3600;
 
 pub(super) static COMMAND: Spec = Spec {
@@ -96,7 +96,7 @@ struct Args {
     executable: Option<String>,
 }
 
-/// What is run, and what the result calls it.
+/// The command to run and its `cmd` value in the result.
 struct Run {
     spec: CommandSpec,
     cmd: Json,
@@ -114,7 +114,7 @@ fn command(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         (Some(cmd), None) => shell_words::split(cmd)
             .map_err(|error| PlanError::failed(format!("cannot split the command: {error}")))?,
         (None, Some(list)) => list.clone(),
-        _ => return Err(PlanError::failed("give either `cmd` or `argv`")),
+        _ => return Err(PlanError::failed("specify either `cmd` or `argv`")),
     };
     if argv.first().is_none_or(String::is_empty) {
         return Err(PlanError::failed("the command is empty"));
@@ -145,9 +145,9 @@ fn script(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     let Some(content) = &input.content else {
-        return Err(PlanError::failed("the script is too long to be sent at once"));
+        return Err(PlanError::failed("the script is too large to send in one request"));
     };
-    // The shell reads the script's arguments, as with Ansible; the script's own name is not one.
+    // As in Ansible, the shell parses the script's arguments, which exclude the script name.
     let arguments = script_of(&line).1;
     let line = match &args.executable {
         Some(program) => format!("exec {program} \"$0\" {arguments}"),
@@ -158,7 +158,7 @@ fn script(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     plan(input, world, args, Run { cmd: Json::Null, spec })
 }
 
-/// The script's file and its arguments, as the line of `script` has them.
+/// Splits the free-form line of `script` into the script path and its arguments.
 pub fn script_of(line: &str) -> (String, &str) {
     let line = line.trim();
     let mut quote = None;
@@ -184,8 +184,8 @@ fn plan(input: &Input, world: &World, args: Args, run: Run) -> Result<ModulePlan
         ["cmd", "argv", "_raw_params", "environment"].iter().any(|key| input.is_secret(key));
     if secret && !input.ones_own {
         return Err(PlanError::failed(
-            "a secret in a command's arguments or environment can be read by everybody on the \
-             host; give it through `stdin` or a file",
+            "a secret in a command's arguments or environment is visible to all users on \
+                 the host; pass it through `stdin` or a file",
         ));
     }
     plan.say("cmd", run.cmd);
@@ -207,7 +207,7 @@ fn plan(input: &Input, world: &World, args: Args, run: Run) -> Result<ModulePlan
     let newline = args.stdin_add_newline.unwrap_or(true);
     let stdin = args.stdin.map(|text| Bytes::from(text + if newline { "\n" } else { "" }));
     let reason = match &args.creates {
-        Some(path) => format!("{path} is not there"),
+        Some(path) => format!("{path} does not exist"),
         None => "a command always runs".to_owned(),
     };
     let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
@@ -216,7 +216,8 @@ fn plan(input: &Input, world: &World, args: Args, run: Run) -> Result<ModulePlan
     Ok(plan)
 }
 
-/// Whether something fits `pattern`, which may be relative to where the command runs.
+/// Returns whether any path matches `pattern`, which may be relative to the command's working
+/// directory.
 fn is_there(
     input: &Input,
     world: &World,
@@ -238,7 +239,7 @@ pub(super) fn conclude(input: &Input, result: &mut Map<String, Json>, done: &[Do
     say_end(result, done, matches!(ends.as_str(), "false" | "no"));
 }
 
-/// For modules whose output stays as it is.
+/// Builds the result for modules whose output is not trimmed.
 fn conclude_whole(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
     say_end(result, done, true);
 }
@@ -247,7 +248,8 @@ fn text_of(value: Option<&Json>) -> String {
     value.map(plain_text).unwrap_or_default()
 }
 
-/// What a program printed and how it ended, in Ansible's words. With `whole` empty lines at the end stay.
+/// Adds a program's output and exit status to the result under Ansible's keys. With `whole`,
+/// trailing newlines are kept.
 fn say_end(result: &mut Map<String, Json>, done: &[Done], whole: bool) {
     let output = done.iter().find_map(|done| match done {
         Done::Output(output) => Some(output),
@@ -256,7 +258,7 @@ fn say_end(result: &mut Map<String, Json>, done: &[Done], whole: bool) {
     let Some(output) = output else { return };
     say_output(result, output, whole);
     if output.timed_out {
-        result.insert("msg".to_owned(), "killed: its time was over".into());
+        result.insert("msg".to_owned(), "the command timed out and was killed".into());
         result.insert("changed".to_owned(), false.into());
         result.insert("failed".to_owned(), true.into());
     } else if output.status != 0 {

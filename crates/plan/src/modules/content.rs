@@ -1,5 +1,5 @@
-//! A file that shall have a content, mode and owner: what `copy`, `template`, `binary` and all that edit
-//! texts share.
+//! Plans a file's content, mode and owner. Shared by `copy`, `template`, `binary` and the modules
+//! that edit text files.
 
 use bytes::Bytes;
 use sha1::Digest as _;
@@ -10,30 +10,30 @@ use super::types::{Input, LocalFile, ModulePlan, PlanError, World, odd};
 use crate::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read, SecretText};
 use crate::secret::Secret;
 
-/// Longest file that is read back for a diff, in bytes.
+/// The maximum size of a file that is read for a diff, in bytes.
 const DIFF_BYTES_MAX: u64 = 128 * 1024;
 
-/// What a file shall be.
+/// The desired state of a file.
 pub(super) struct Wanted {
     pub(super) path: String,
     pub(super) content: Content,
     pub(super) attributes: Attributes,
-    /// Permission bits of a new file, when `attributes` have none.
+    /// The permission bits of a new file, if `attributes` has no mode.
     pub(super) mode_new: u32,
     pub(super) backup: bool,
-    /// Overwrite what is there with another content.
+    /// Whether to overwrite an existing file whose content differs.
     pub(super) force: bool,
-    /// The command that must find the new file good; none when empty.
+    /// The command that validates the new file, or empty for no validation.
     pub(super) validate: Vec<String>,
 }
 
-/// What it shall hold.
+/// The desired content of a file.
 pub(super) enum Content {
     Bytes(Bytes),
     Secret(Bytes),
-    /// A file of the control machine that is too long to be read into memory for each host.
+    /// A file on the control node that is too large to load into memory for each host.
     Local(LocalFile),
-    /// A copy of another file of the host.
+    /// A copy of another file on the host.
     CopyOf {
         path: String,
         sha256: String,
@@ -74,14 +74,14 @@ impl Content {
     }
 }
 
-/// The plan that makes `wanted` true.
+/// Plans the changes that bring the file to the `wanted` state.
 pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let sha256 = wanted.content.sha256();
     let found = world.path(&wanted.path, true)?;
     if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
         return Err(PlanError::failed(format!(
-            "{} is a directory, a file shall be there",
+            "{} is a directory, but a file is expected",
             wanted.path
         )));
     }
@@ -104,7 +104,7 @@ pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<Modul
         plan.diffs.push(Diff { path: wanted.path.clone(), before, after: wanted.content.side() });
     }
     let reason = match found {
-        None => format!("{} is not there", wanted.path),
+        None => format!("{} does not exist", wanted.path),
         Some(facts) if facts.kind != PathKind::File => {
             format!("{} is not a regular file", wanted.path)
         }
@@ -123,7 +123,7 @@ pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<Modul
     Ok(plan)
 }
 
-/// What Ansible's `copy` and `template` say of the file as it will be.
+/// Adds the result fields that Ansible's `copy` and `template` report for the final file.
 fn say(plan: &mut ModulePlan, wanted: &Wanted, found: Option<&PathFacts>, mode: u32) {
     plan.say("dest", wanted.path.as_str());
     plan.say("state", "file");
@@ -158,8 +158,8 @@ fn before(
     if facts.kind != PathKind::File || facts.size > DIFF_BYTES_MAX {
         return Ok(Side::Note(format!("{:?}, {} bytes", facts.kind, facts.size)));
     }
-    // What the file was may be a secret although what it will be is not: only a file that others
-    // may read is shown.
+    // The old content may be secret even if the new content is not, so show it only if others could
+    // already read the file.
     if facts.mode & 0o044 == 0 && mode & 0o044 != 0 {
         return Ok(Side::Secret);
     }
@@ -170,7 +170,8 @@ fn before(
     }
 }
 
-/// The words of `validate`. As in Ansible there is no shell, and `%s` is the file.
+/// Splits `validate` into arguments. As in Ansible, no shell is used, and `%s` is replaced by the
+/// file path.
 pub(super) fn validator(text: Option<&str>) -> Result<Vec<String>, PlanError> {
     let Some(text) = text else { return Ok(Vec::new()) };
     let words = shell_words::split(text)
@@ -178,5 +179,5 @@ pub(super) fn validator(text: Option<&str>) -> Result<Vec<String>, PlanError> {
     if words.iter().any(|word| word.contains("%s")) {
         return Ok(words);
     }
-    Err(PlanError::failed("argument `validate` must contain %s, the file to look at"))
+    Err(PlanError::failed("argument `validate` must contain %s, the placeholder for the file to validate"))
 }

@@ -1,4 +1,4 @@
-//! `copy` and `template`: files and directories with a given content.
+//! The `copy` and `template` modules: create files and directories with a given content.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -34,7 +34,8 @@ pub(super) static COPY: Spec = plain(
     plan,
 );
 
-/// Its text comes rendered: what is said of braces and blanks concerns the run.
+/// The `template` module. The runner renders the content and handles the delimiter and whitespace
+/// options.
 pub(super) static TEMPLATE: Spec = plain(
     "template",
     file_keys![
@@ -95,14 +96,14 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if args.content.is_some() && args.src.is_some() {
-        return Err(PlanError::failed("`content` and `src` exclude each other"));
+        return Err(PlanError::failed("`content` and `src` are mutually exclusive"));
     }
     let dest = world.place_of_login(input, &args.dest)?;
     if args.remote_src {
         return remote(input, world, args, &dest);
     }
     if let Some(tree) = &input.tree {
-        // With a slash at its end what is in it is meant, without one itself.
+        // A trailing slash selects the directory's contents instead of the directory itself.
         let src = args.src.as_deref().unwrap_or_default();
         let name = if src.ends_with('/') { "" } else { file_name(src) };
         let dest = format!("{}/{name}", dest.trim_end_matches('/'));
@@ -117,13 +118,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         (Some(content), ..) => local(Bytes::from(plain_text(content)), secret),
         (None, Some(bytes), _) => local(bytes.clone(), secret),
         (None, None, Some(file)) => Content::Local(file.clone()),
-        (None, None, None) => return Err(PlanError::failed("neither `content` nor `src`")),
+        (None, None, None) => return Err(PlanError::failed("either `content` or `src` is required")),
     };
     let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
     one(input, world, args, &dest, name, content, mode_new)
 }
 
-/// One file, at `dest` or in the directory that is there.
+/// Plans a single file at `dest`, or inside `dest` if that is a directory.
 fn one(
     input: &Input,
     world: &World,
@@ -143,7 +144,7 @@ fn one(
     let path = match name {
         Some(name) if is_directory || dest.ends_with('/') => format!("{whole}/{name}"),
         None if is_directory || dest.ends_with('/') => {
-            let why = format!("{dest} is a directory: `content` needs the name of a file");
+            let why = format!("{dest} is a directory: `content` requires a file path");
             return Err(PlanError::failed(why));
         }
         _ if args.follow => there,
@@ -161,7 +162,7 @@ fn one(
     let open = wanted.attributes.mode.as_ref().is_some_and(|mode| mode.fresh(false) & 0o007 != 0);
     if matches!(wanted.content, Content::Secret(_)) && !input.ones_own && open {
         return Err(PlanError::failed(format!(
-            "{} would hold a secret and be open to everybody: its mode must end in 0",
+            "{} would contain a secret and be accessible to all users: its mode must end in 0",
             wanted.path
         )));
     }
@@ -186,7 +187,7 @@ fn one(
     Ok(plan)
 }
 
-/// What is on the host already is copied there.
+/// Plans a copy whose source is already on the host (`remote_src`).
 fn remote(input: &Input, world: &World, args: Args, dest: &str) -> Result<ModulePlan, PlanError> {
     let Some(src) = &args.src else {
         return Err(PlanError::failed("`remote_src` needs `src`"));
@@ -194,7 +195,7 @@ fn remote(input: &Input, world: &World, args: Args, dest: &str) -> Result<Module
     let src = world.place_of_login(input, src)?;
     let (real, found) = world.followed(src.trim_end_matches('/'), true)?;
     let Some(found) = found else {
-        return Err(PlanError::failed(format!("{src} is not there on the host")));
+        return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
     if found.kind == PathKind::Directory {
         let there = world.path(dest.trim_end_matches('/'), true)?.is_some();

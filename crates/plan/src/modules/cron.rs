@@ -1,4 +1,4 @@
-//! `cron`: a job at its times, in a user's table or a file of its own.
+//! The `cron` module: manages a job in a user's crontab or in a separate cron file.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -9,7 +9,7 @@ use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 use crate::protocol::{Change, CommandSpec};
 
-/// What stands before a job's name, in the line above it.
+/// The prefix of the comment line that names the job below it.
 const MARK: &str = "#Ansible: ";
 
 pub(super) static CRON: Spec = plain(
@@ -78,7 +78,7 @@ impl Args {
         [&self.minute, &self.hour, &self.day, &self.month, &self.weekday]
     }
 
-    /// The job's line; a table that is no user's own names the user, too.
+    /// Returns the job's crontab line, which includes the user in a `cron_file`.
     fn line(&self) -> String {
         let times = match &self.special_time {
             Some(time) => format!("@{time}"),
@@ -98,10 +98,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         return Err(PlanError::failed("`job` is missing"));
     }
     if present && args.cron_file.is_some() && args.user.is_none() {
-        return Err(PlanError::failed("`cron_file` needs `user`: who the job runs as"));
+        return Err(PlanError::failed("`cron_file` requires `user`, the user that the job runs as"));
     }
     if args.special_time.is_some() && args.times().iter().any(|time| *time != "*") {
-        return Err(PlanError::failed("`special_time` and other times exclude each other"));
+        return Err(PlanError::failed("`special_time` and the other time fields are mutually exclusive"));
     }
     let mut plan = if let Some(file) = &args.cron_file {
         let path = if file.starts_with('/') { file.clone() } else { format!("/etc/cron.d/{file}") };
@@ -123,10 +123,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let of: Vec<&str> = user.iter().flat_map(|user| ["-u", user]).collect();
         let argv: Vec<&str> = ["crontab"].into_iter().chain(of.iter().copied()).collect();
         let output = world.output(&ask(&[&argv[..], &["-l"]].concat()))?;
-        // 1: there is no table yet.
+        // Exit status 1 means that the user has no crontab yet.
         if output.status > 1 {
             return Err(PlanError::failed(format!(
-                "cannot read the jobs: {}",
+                "cannot read the crontab: {}",
                 text(&output.stderr)
             )));
         }
@@ -137,7 +137,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         if after != before {
             let write = work(&[&argv[..], &["-"]].concat());
             let write = CommandSpec { stdin: Some(Bytes::from(after)), ..write };
-            plan.change(Change::Run(write), format!("the job {} is another", args.name));
+            plan.change(Change::Run(write), format!("the job {} differs", args.name));
         }
         plan
     };
@@ -145,7 +145,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// `text` with the job or variable as it shall be.
+/// Returns `text` with the job or variable in its desired state.
 fn edited(text: &str, args: &Args, present: bool) -> Result<String, String> {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     if args.env {
@@ -169,7 +169,7 @@ fn job(lines: &mut Vec<String>, args: &Args, present: bool) {
             None => lines.push(line),
         },
         None if !present => {}
-        // A job that somebody wrote by hand gets its name.
+        // Adopt an identical job that was added manually by labelling it.
         None => match lines.iter().position(|old| *old == line) {
             Some(at) => lines.insert(at, mark),
             None => lines.extend([mark, line]),
@@ -198,7 +198,7 @@ fn variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), S
                 (None, Some(other)) => find(lines, other),
                 (None, None) => Some(0),
             };
-            lines.insert(place.ok_or("there is no variable to put it beside")?, new);
+            lines.insert(place.ok_or("the variable named by `insertafter` or `insertbefore` does not exist")?, new);
         }
     }
     Ok(())

@@ -1,18 +1,18 @@
-//! What a change does to a file, as a person reads it.
+//! Human-readable diffs of file changes.
 
 use serde::Serialize;
 use similar::TextDiff;
 
 use crate::secret::MASK;
 
-/// A file before and after.
+/// A file before and after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Diff {
-    /// The file.
+    /// The path of the file.
     pub path: String,
-    /// As it is.
+    /// The current state.
     pub before: Side,
-    /// As it will be.
+    /// The state after the change.
     pub after: Side,
 }
 
@@ -20,18 +20,18 @@ pub struct Diff {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Side {
-    /// Nothing is there.
+    /// The file does not exist.
     Absent,
-    /// A text.
+    /// Text content.
     Text(String),
-    /// Something that is described, not shown: a binary, a directory, attributes.
+    /// A description in place of content, for a binary, a directory or attributes.
     Note(String),
-    /// Something secret.
+    /// Secret content, which is masked.
     Secret,
 }
 
 impl Side {
-    /// `bytes` as text, or how many there are when they are none.
+    /// Returns `bytes` as text, or a note with their size if they are binary.
     pub(super) fn of(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) if !text.contains('\0') => Self::Text(text.to_owned()),
@@ -50,7 +50,7 @@ impl Side {
 }
 
 impl Diff {
-    /// The unified diff, with `--- before` and `+++ after`.
+    /// Returns the unified diff, with `--- before` and `+++ after` headers.
     pub fn unified(&self) -> String {
         let after = match (&self.before, &self.after) {
             (Side::Secret, Side::Secret) => format!("{MASK} (changed)\n"),

@@ -1,4 +1,4 @@
-//! `dnf` and `yum`: packages of RHEL, Fedora and their kin.
+//! The `dnf` and `yum` modules: manage packages on RHEL, Fedora and their derivatives.
 
 use serde::Deserialize;
 
@@ -7,7 +7,7 @@ use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 use crate::protocol::{Change, CommandSpec};
 
-/// The package manager is `dnf`, or `yum` where there is none.
+/// Runs `dnf`, or `yum` if `dnf` is not installed.
 const SCRIPT: &str = r#"exec "$(command -v dnf || command -v yum || echo dnf)" "$@""#;
 
 const KEYS: &[&str] = &[
@@ -92,7 +92,7 @@ impl Args {
             let values = values.iter().filter(|value| !value.is_empty());
             values.map(|value| format!("--{name}={value}")).collect::<Vec<_>>()
         };
-        // What is switched off is so first: `*` and then those that are meant.
+        // Disable first, so that a task can disable `*` and then enable specific repositories.
         words.extend(list("disablerepo", &self.disablerepo));
         words.extend(list("enablerepo", &self.enablerepo));
         words.extend(list("exclude", &self.exclude));
@@ -139,7 +139,7 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
         plan.change(Change::Run(CommandSpec { env, ..work }), reason);
     };
     let names = asked.names();
-    // Groups, files and addresses are for the package manager to judge.
+    // Groups, files and URLs are left to the package manager to check.
     let is_plain =
         |name: &&str| !name.starts_with('@') && !name.contains(['/', '*', '?', '>', '<', '=']);
     let known: Vec<&str> = names.iter().copied().filter(is_plain).collect();
@@ -151,16 +151,16 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             let missing: Vec<&str> = names.iter().copied().filter(|name| !is_there(name)).collect();
             if !missing.is_empty() {
                 if asked.update_cache {
-                    act(&mut plan, "makecache", &[], "the lists may be old".to_owned());
+                    act(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
                 }
                 let reason = format!("{} is not installed", missing.join(", "));
                 let verb = if args.update_only { "upgrade" } else { "install" };
                 act(&mut plan, verb, &missing, reason);
                 if args.allow_downgrade && missing.iter().any(|name| name.contains('-')) {
-                    plan.reasons.push("an older version may be asked for".to_owned());
+                    plan.reasons.push("an older version may have been requested".to_owned());
                 }
             } else if asked.update_cache && names.is_empty() {
-                act(&mut plan, "makecache", &[], "the lists may be old".to_owned());
+                act(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
                 plan.changed = Some(false);
             }
         }
@@ -186,21 +186,21 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
                 act(&mut plan, "remove", &there, format!("{} is installed", there.join(", ")));
             }
             if args.autoremove {
-                act(&mut plan, "autoremove", &[], "some may be needed no more".to_owned());
+                act(&mut plan, "autoremove", &[], "some packages may no longer be needed".to_owned());
             }
         }
     }
     Ok(plan)
 }
 
-/// Those of `names` that are installed, or that an installed one provides.
+/// Returns those of `names` that are installed or provided by an installed package.
 fn installed(world: &World, names: &[&str]) -> Result<Vec<String>, PlanError> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
     let argv = [&["rpm", "--query", "--whatprovides", "--"], names].concat();
     let said = text(&world.output(&ask(&argv))?.stdout);
-    // One line for each name, in order, says which package it is, or that there is none.
+    // rpm prints one line per name, in order: the providing package, or that there is none.
     let missing = |name: &&&str| {
         said.lines().any(|line| {
             line == format!("no package provides {name}")

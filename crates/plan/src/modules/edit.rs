@@ -1,4 +1,5 @@
-//! What modules share that edit a text: read it, edit it here, and put it back as a whole.
+//! Shared code for modules that edit a text file: read the file, edit it on the control node, and
+//! replace it atomically.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -11,7 +12,7 @@ use super::types::{Input, ModulePlan, PlanError, World, odd, path_read};
 use crate::limits::OUTPUT_BYTES_MAX;
 use crate::protocol::{Change, Observed, PathKind, Read};
 
-/// Arguments of all that edit a text.
+/// The arguments common to all modules that edit a text file.
 #[derive(Deserialize)]
 pub(super) struct Edited {
     #[serde(alias = "dest", alias = "destfile", alias = "name")]
@@ -22,13 +23,13 @@ pub(super) struct Edited {
 }
 
 impl Edited {
-    /// The text at `path`, with nothing asked for.
+    /// Returns the arguments for `path` with default options.
     pub(super) fn at(path: &str) -> Self {
         Self { path: path.to_owned(), backup: false, validate: None }
     }
 }
 
-/// What is read: the file's attributes and its text.
+/// Returns the reads for the file's attributes and content.
 pub(super) fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let path = text(args, &["path", "dest", "destfile", "name"]);
     let path = path.filter(|path| path.starts_with('/') && !path.contains('$'));
@@ -39,19 +40,19 @@ pub(super) fn file_read(path: &str) -> Read {
     Read::File { path: path.to_owned(), bytes_max: OUTPUT_BYTES_MAX as u64 }
 }
 
-/// A text on the host.
+/// A text file on the host.
 pub(super) struct Text {
-    /// Where it really is: links are followed.
+    /// The path after following symbolic links.
     pub(super) path: String,
-    /// `None` when nothing is there.
+    /// The content, or `None` if the file does not exist.
     pub(super) content: Option<String>,
-    /// It is not UTF-8: each character stands for a byte.
+    /// Whether the file is not UTF-8, in which case each character represents one byte.
     bytewise: bool,
 }
 
 impl Text {
-    /// The text of `file`, into which something shall be put, or out of which it shall be taken; nothing where there
-    /// is no text that could have it. With `create` a text that is not there is empty.
+    /// Opens `file` for editing. Returns `None` if the file does not exist and `state` is absent.
+    /// With `create`, a missing file is treated as empty.
     pub(super) fn of(
         input: &Input,
         world: &World,
@@ -63,14 +64,14 @@ impl Text {
         match (&text.content, state) {
             (None, State::Absent) => Ok(None),
             (None, State::Present) if !create => {
-                let why = format!("{} does not exist; `create: true` makes it", text.path);
+                let why = format!("{} does not exist; set `create: true` to create it", text.path);
                 Err(PlanError::failed(why))
             }
             _ => Ok(Some(text)),
         }
     }
 
-    /// The text at `path`.
+    /// Reads the text file at `path`.
     pub(super) fn open(world: &World, path: &str) -> Result<Self, PlanError> {
         let (path, found) = world.followed(path, true)?;
         if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
@@ -91,7 +92,7 @@ impl Text {
         Ok(Self { path, content: text, bytewise })
     }
 
-    /// The plan that makes it `after`.
+    /// Plans the changes that replace the content with `after`.
     pub(super) fn become_text(
         self,
         input: &Input,
@@ -130,7 +131,7 @@ impl Text {
         Ok(plan)
     }
 
-    /// The plan that leaves the text as it is; mode and owner may be corrected.
+    /// Plans only mode and owner corrections, leaving the content unchanged.
     pub(super) fn stay(self, input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let mut plan = ModulePlan::default();
         if let Some(facts) = world.path(&self.path, true)? {
@@ -140,17 +141,17 @@ impl Text {
     }
 }
 
-/// The lines of `text`, each with its end.
+/// Splits `text` into lines, keeping the line endings.
 pub(super) fn lines(text: &str) -> Vec<String> {
     text.split_inclusive('\n').map(str::to_owned).collect()
 }
 
-/// `line` without its end.
+/// Returns `line` without its line ending.
 pub(super) fn bare(line: &str) -> &str {
     line.trim_end_matches(['\r', '\n'])
 }
 
-/// Gives the last of `lines` an end, if it has none.
+/// Appends a newline to the last of `lines` if it has none.
 pub(super) fn close(lines: &mut [String]) {
     if let Some(last) = lines.last_mut().filter(|last| !last.ends_with('\n')) {
         last.push('\n');

@@ -1,9 +1,10 @@
-//! What the run itself does: variables, groups and hosts that a playbook makes, and tasks that stand
-//! for others. These have arguments and no plan: no host is asked or changed.
+//! Modules that the runner implements itself: those that create variables, groups and hosts, and
+//! those that include other tasks. They declare arguments but have no plan, and never read or
+//! change a host.
 
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 
-/// An entry for a module that the run carries out.
+/// Returns the spec of a module that the runner implements.
 const fn of_run(
     name: &'static str,
     keys: &'static [&'static str],
@@ -25,11 +26,11 @@ const ROLE: &[&str] = &[
     "apply",
 ];
 
-/// Opened by the playbook's reader; never reaches a host.
+/// Expanded by the playbook parser; never reaches a host.
 pub(super) static IMPORT_TASKS: Spec =
     Spec { free_form: Some("file"), ..of_run("import_tasks", &["file"], &["file"]) };
 
-/// Entered when a host comes to it.
+/// Expanded when a host reaches the task.
 pub(super) static INCLUDE_TASKS: Spec =
     Spec { free_form: Some("file"), ..of_run("include_tasks", &["file", "apply"], &["file"]) };
 
@@ -39,7 +40,7 @@ pub(super) static IMPORT_ROLE: Spec = of_run("import_role", ROLE, &["name|role"]
 /// Like [`INCLUDE_TASKS`].
 pub(super) static INCLUDE_ROLE: Spec = of_run("include_role", ROLE, &["name|role"]);
 
-/// Variables from files of the control machine.
+/// Loads variables from files on the control node.
 pub(super) static INCLUDE_VARS: Spec = Spec {
     free_form: Some("file"),
     ..of_run(
@@ -59,25 +60,25 @@ pub(super) static INCLUDE_VARS: Spec = Spec {
     )
 };
 
-/// A host for later plays.
+/// Adds a host for later plays.
 pub(super) static ADD_HOST: Spec =
     Spec { any_key: true, ..of_run("add_host", &[], &["name|hostname|host"]) };
 
-/// A group for later plays, with the hosts that come here.
+/// Adds the hosts that run the task to a group for later plays.
 pub(super) static GROUP_BY: Spec = of_run("group_by", &["key", "parents"], &["key"]);
 
-/// Values that the run shows at its end.
+/// Sets values that are shown at the end of the run.
 pub(super) static SET_STATS: Spec =
     of_run("set_stats", &["data", "per_host", "aggregate"], &["data"]);
 
-/// Whether a role is given what it says that it needs.
+/// Validates a role's arguments against its specification.
 pub(super) static VALIDATE_ARGUMENT_SPEC: Spec = of_run(
     "validate_argument_spec",
     &["argument_spec", "provided_arguments", "validate_args_context"],
     &["argument_spec"],
 );
 
-#[expect(clippy::unnecessary_wraps, reason = "the table's type")]
+#[expect(clippy::unnecessary_wraps, reason = "the module table requires this signature")]
 fn nothing(_: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     Ok(ModulePlan::default())
 }

@@ -1,4 +1,4 @@
-//! Facts of a host as variables, under Ansible's names.
+//! Converts host facts to variables with Ansible's names.
 
 mod files;
 
@@ -9,8 +9,8 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::protocol::{Facts, Machine, Nic, NicAddress};
 
-/// `facts` as variables. What a host says of itself is data: texts lose what is not plain, and
-/// addresses that are none are left out.
+/// Converts `facts` to variables. Data from a host is untrusted: strings are sanitized and invalid
+/// addresses are dropped.
 pub fn facts(facts: &Facts) -> Map<String, Json> {
     let machine = &facts.machine;
     let mut map = files::facts(facts);
@@ -29,7 +29,7 @@ pub fn facts(facts: &Facts) -> Map<String, Json> {
         map.insert("ansible_python_version".to_owned(), word(&parts_of(&parts)).into());
     }
     for nic in &machine.nics {
-        // A variable's name has letters, digits and `_`.
+        // Variable names may contain only letters, digits and `_`.
         let name = word(&nic.name).replace(|each: char| !each.is_ascii_alphanumeric(), "_");
         map.insert(format!("ansible_{name}"), interface(nic));
     }
@@ -143,7 +143,7 @@ fn megabytes(bytes: u64) -> u64 {
     bytes / (1024 * 1024)
 }
 
-/// Number, vendor and model of each processor, one after another.
+/// Returns the number, vendor and model of each processor as a flat list.
 fn processors(machine: &Machine) -> Vec<String> {
     let each = |(number, (vendor, model)): (usize, &(String, String))| {
         [number.to_string(), plain_text(vendor), plain_text(model)]
@@ -172,7 +172,8 @@ fn selinux(facts: &Facts) -> Json {
     }
 }
 
-/// Facts that the host's administrator keeps: JSON, or an INI file as sections with options.
+/// Parses the local facts that the host's administrator provides: JSON, or INI as sections with
+/// options.
 fn local(machine: &Machine) -> Map<String, Json> {
     let value = |text: &str| {
         serde_json::from_str(text).unwrap_or_else(|_| {
@@ -212,7 +213,7 @@ fn mount(mount: &crate::protocol::Mount) -> Json {
     })
 }
 
-/// An IPv4 address with what follows from its prefix.
+/// Returns the facts of an IPv4 address, including those derived from its prefix.
 fn v4(address: Ipv4Addr, prefix: u8, broadcast: Option<IpAddr>) -> Json {
     let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or_default();
     json!({
@@ -263,7 +264,7 @@ fn interface(nic: &Nic) -> Json {
     Json::Object(value)
 }
 
-/// The interface and the address on it that `wanted` is.
+/// Finds the interface that has the address `wanted`, and its entry for that address.
 fn found<'a>(machine: &'a Machine, wanted: &str) -> Option<(&'a Nic, &'a NicAddress)> {
     let wanted: IpAddr = wanted.parse().ok()?;
     let nics = machine.nics.iter();
@@ -341,8 +342,8 @@ fn date_time(facts: &Facts) -> Json {
         "tz_offset": of("%z"),
     })
 }
-/// Ansible's name of a system (`lib/ansible/module_utils/facts/system/distribution.py`) by its ID in
-/// os-release(5); where Ansible's is not known here, the ID with a capital.
+/// Returns Ansible's distribution name (`lib/ansible/module_utils/facts/system/distribution.py`)
+/// for an os-release(5) ID. Unknown IDs are capitalized.
 fn distribution(id: &str) -> String {
     let id = file_name_word(id);
     let name = match id.as_str() {
@@ -364,13 +365,13 @@ fn distribution(id: &str) -> String {
     name.to_owned()
 }
 
-/// What is before the first dot.
+/// Returns the part of a version before the first dot.
 fn major(version: &str) -> &str {
     version.split('.').next().unwrap_or_default()
 }
 
-/// The family in Ansible's words, as far as a package manager of it is known here; else the system's
-/// own name.
+/// Returns Ansible's OS family name for families with a supported package manager, otherwise the OS
+/// ID.
 fn os_family(facts: &Facts) -> String {
     let is = |names: &[&str]| {
         let words = std::iter::once(facts.os_id.as_str()).chain(facts.os_like.split(' '));
@@ -386,8 +387,8 @@ fn os_family(facts: &Facts) -> String {
     }
 }
 
-/// The directory that the executor was pushed to; none where it was not pushed, as on this very
-/// machine: only a pushed one is called by its own hash.
+/// Returns the directory that the executor was pushed to, or `None` if it was not pushed, as on the
+/// control node. Only a pushed executor is named after its own hash.
 fn executor_cache(facts: &Facts) -> Option<&str> {
     let (directory, name) = facts.executor_path.rsplit_once('/')?;
     let hash = name.strip_prefix("k3sup-rs-")?;
@@ -400,7 +401,7 @@ fn is_address(text: &str) -> bool {
     text.parse::<std::net::IpAddr>().is_ok()
 }
 
-/// Letters, digits and `-_.:+@/` only, 128 at most.
+/// Keeps only letters, digits and `-_.:+@/`, up to 128 characters.
 fn word(text: &str) -> String {
     text.chars()
         .filter(|each| each.is_ascii_alphanumeric() || "-_.:+@/".contains(*each))
@@ -408,18 +409,19 @@ fn word(text: &str) -> String {
         .collect()
 }
 
-/// A [`word`] that can be part of a file name: playbooks include `{{ ansible_os_family }}.yml` and fetch
-/// into `{{ ansible_hostname }}/`.
+/// Like [`word`], but safe as part of a file name: playbooks include `{{ ansible_os_family }}.yml`
+/// and fetch into `{{ ansible_hostname }}/`.
 fn file_name_word(text: &str) -> String {
     word(text).replace('/', "_").trim_start_matches('.').to_owned()
 }
 
-/// Without control characters and braces, 256 characters at most.
+/// Removes control characters, braces and `%`, and truncates to 256 characters.
 fn plain_text(text: &str) -> String {
     text.chars().filter(|each| !each.is_control() && !"{}%".contains(*each)).take(256).collect()
 }
 
-/// Without control characters; what came from a host is no template, whatever is in it.
+/// Removes control characters. Data from a host is never rendered as a template, whatever it
+/// contains.
 fn line(text: &str) -> String {
     text.chars().filter(|each| !each.is_control()).take(16 * 1024).collect()
 }

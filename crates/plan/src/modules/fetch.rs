@@ -1,4 +1,4 @@
-//! `fetch`: a file of the host, on the control machine.
+//! The `fetch` module: copies a file from the host to the control node.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -40,9 +40,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     plan.say("file", src.as_str());
     let why = match found {
         None => format!("{src} does not exist"),
-        Some(found) if found.kind != PathKind::File => format!("{src} is no file"),
+        Some(found) if found.kind != PathKind::File => format!("{src} is not a file"),
         Some(found) => {
-            // Each host has a directory of its own, unless the path is the file's.
+            // Each host gets its own directory, unless `flat` is set.
             let (dest, below) = match (args.flat, args.dest.ends_with('/')) {
                 (true, false) => (args.dest.as_str(), String::new()),
                 (true, true) => (args.dest.as_str(), file_name(&src).to_owned()),
@@ -51,7 +51,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                     (args.dest.trim_end_matches('/'), below)
                 }
             };
-            // The host chooses what `~` and `$NAME` stand for, and often `src` itself.
+            // The host controls the expansion of `~` and `$NAME`, and often `src` itself.
             if !stays_below(&below) {
                 return Err(PlanError::failed(format!(
                     "cannot fetch {src}: its path leads out of {}; give an absolute `src`",

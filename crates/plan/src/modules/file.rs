@@ -1,4 +1,4 @@
-//! `file`: directories, links, attributes, and what shall not be there.
+//! The `file` module: manages directories, links and attributes, and removes paths.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -64,7 +64,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     path.map(|path| path_read(whole(path), false)).into_iter().collect()
 }
 
-/// `path` without slashes at its end.
+/// Returns `path` without trailing slashes.
 fn whole(path: &str) -> &str {
     match path.trim_end_matches('/') {
         "" if !path.is_empty() => "/",
@@ -75,7 +75,7 @@ fn whole(path: &str) -> &str {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let attributes = Attributes::of(input)?;
-    // A variable that is empty must not stand for the root.
+    // An empty variable must not resolve to the root directory.
     match (args.path.is_empty(), args.state) {
         (true, Some(State::Absent)) => return Ok(ModulePlan::default()),
         (true, _) => return Err(PlanError::failed("`path` is empty")),
@@ -90,10 +90,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         _ => State::File,
     });
     if args.recurse && state != State::Directory {
-        return Err(PlanError::failed("`recurse` is for state: directory"));
+        return Err(PlanError::failed("`recurse` requires state: directory"));
     }
     if args.src.is_some() && !matches!(state, State::Link | State::Hard) {
-        return Err(PlanError::failed("`src` is for state: link and state: hard"));
+        return Err(PlanError::failed("`src` requires state: link or state: hard"));
     }
     let mut plan = ModulePlan::default();
     match state {
@@ -109,7 +109,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         State::Hard => hard(world, input, &mut plan, &args, &path, found)?,
         State::File | State::Directory | State::Touch => {}
     }
-    // Mode and owner are those of what a link leads to, unless `follow` says otherwise.
+    // Mode and owner apply to the link target, unless `follow` is false.
     if args.follow.unwrap_or(true) && !matches!(state, State::Link | State::Hard) {
         (path, found) = world.followed(&path, false)?;
     }
@@ -117,16 +117,16 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         (State::Directory, None) => make_directory(&mut plan, &attributes, &path),
         (State::Touch, None) => touch(&mut plan, &attributes, &path),
         (State::Directory, Some(found)) if found.kind != PathKind::Directory => {
-            return Err(PlanError::failed(format!("{path} is there already and is no directory")));
+            return Err(PlanError::failed(format!("{path} already exists and is not a directory")));
         }
         (State::File, None) => {
             return Err(PlanError::failed(format!(
-                "{path} is not there; `file` makes a file only with state: touch, `copy` gives it \
-                 a content"
+                "{path} does not exist; use state: touch to create an empty file, or \
+                     `copy` to create one with content"
             )));
         }
         (State::File, Some(found)) if found.kind == PathKind::Directory => {
-            return Err(PlanError::failed(format!("{path} is there already and is a directory")));
+            return Err(PlanError::failed(format!("{path} already exists and is a directory")));
         }
         (State::Link, _) => own_link(world, &mut plan, &args, &attributes, &path, found)?,
         (_, Some(found)) => attributes.correct(&mut plan, &path, found),
@@ -146,7 +146,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// What Ansible says of what is there then.
+/// Adds the result fields that Ansible reports for the final state.
 fn describe(
     plan: &mut ModulePlan,
     attributes: &Attributes,
@@ -182,7 +182,7 @@ fn describe(
 fn remove(plan: &mut ModulePlan, path: &str, found: &PathFacts) {
     let kind = format!("{:?}", found.kind).to_lowercase();
     plan.diffs.push(Diff { path: path.to_owned(), before: Side::Note(kind), after: Side::Absent });
-    plan.change(Change::Remove { path: path.to_owned() }, format!("{path} is there"));
+    plan.change(Change::Remove { path: path.to_owned() }, format!("{path} exists"));
 }
 
 fn make_directory(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
@@ -193,7 +193,7 @@ fn make_directory(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
         group: attributes.group(),
     };
     plan.diffs.push(note(path, "directory"));
-    plan.change(change, format!("{path} is not there"));
+    plan.change(change, format!("{path} does not exist"));
 }
 
 fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
@@ -207,7 +207,7 @@ fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
         validate: Vec::new(),
     };
     plan.diffs.push(note(path, "empty file"));
-    plan.change(change, format!("{path} is not there"));
+    plan.change(change, format!("{path} does not exist"));
 }
 
 fn link(
@@ -221,32 +221,32 @@ fn link(
         if found.is_some_and(|found| found.kind == PathKind::Link) {
             return Ok(());
         }
-        return Err(PlanError::failed("a link needs `src`: what it points to"));
+        return Err(PlanError::failed("a link requires `src`, its target"));
     };
     plan.say("src", target.as_str());
     let reason = match found {
         Some(found) if found.target.as_ref() == Some(target) => return Ok(()),
-        None => format!("{path} is not there"),
+        None => format!("{path} does not exist"),
         Some(found) if found.kind != PathKind::Link => {
             if !args.force {
-                let why = format!("{path} is there and no link; `force: true` replaces it");
+                let why = format!("{path} exists and is not a link; set `force: true` to replace it");
                 return Err(PlanError::failed(why));
             }
             if found.kind == PathKind::Directory && world.tree(path, false)?.len() > 1 {
-                return Err(PlanError::failed(format!("{path} is a directory with files in it")));
+                return Err(PlanError::failed(format!("{path} is a non-empty directory")));
             }
             plan.changes.push(Change::Remove { path: path.to_owned() });
-            format!("{path} is no link")
+            format!("{path} is not a link")
         }
         Some(found) => format!(
-            "{path} points to {}, should to {target}",
+            "{path} points to {}, should point to {target}",
             found.target.as_deref().unwrap_or("nothing")
         ),
     };
     if !args.force {
         let end = end_of(path, target);
         if !target.contains("..") && world.path(&end, false)?.is_none() {
-            let why = format!("{end} is not there; `force: true` makes the link all the same");
+            let why = format!("{end} does not exist; set `force: true` to create the link anyway");
             return Err(PlanError::failed(why));
         }
     }
@@ -254,7 +254,8 @@ fn link(
     Ok(())
 }
 
-/// Gives mode and owner to what the link at `path` will lead to, or without `follow` to the link.
+/// Sets the mode and owner of the future target of the link at `path`, or of the link itself if
+/// `follow` is false.
 fn own_link(
     world: &World,
     plan: &mut ModulePlan,
@@ -285,7 +286,7 @@ fn own_link(
     Ok(())
 }
 
-/// Where a link at `path` to `target` leads.
+/// Resolves `target` relative to a link at `path`.
 fn end_of(path: &str, target: &str) -> String {
     if target.starts_with('/') {
         target.to_owned()
@@ -303,15 +304,15 @@ fn hard(
     found: Option<&PathFacts>,
 ) -> Result<(), PlanError> {
     let Some(target) = &args.src else {
-        return Err(PlanError::failed("a hard link needs `src`: the file that it is a name of"));
+        return Err(PlanError::failed("a hard link requires `src`, the file to link to"));
     };
     let target = world.place(input, target)?;
     let Some(file) = world.path(&target, false)? else {
-        return Err(PlanError::failed(format!("{target} is not there")));
+        return Err(PlanError::failed(format!("{target} does not exist")));
     };
     plan.say("src", target.as_str());
     let reason = match found {
-        None => format!("{path} is not there"),
+        None => format!("{path} does not exist"),
         Some(found)
             if (found.inode.number, found.inode.device)
                 == (file.inode.number, file.inode.device) =>
@@ -319,16 +320,16 @@ fn hard(
             return Ok(());
         }
         Some(found) if found.kind != PathKind::Link && !args.force => {
-            let why = format!("{path} is another file; `force: true` replaces it");
+            let why = format!("{path} is a different file; set `force: true` to replace it");
             return Err(PlanError::failed(why));
         }
-        Some(_) => format!("{path} is another file than {}", file_name(&target)),
+        Some(_) => format!("{path} is not the same file as {}", file_name(&target)),
     };
     plan.change(Change::HardLink { path: path.to_owned(), target }, reason);
     Ok(())
 }
 
-/// When the file was read and written last, if that is asked for: of what is touched, now.
+/// Plans the requested access and modification times. For `touch`, they default to now.
 fn times(
     plan: &mut ModulePlan,
     args: &Args,
@@ -355,7 +356,7 @@ fn times(
     });
     if !same {
         let change = Change::SetTimes { path: path.to_owned(), accessed, modified };
-        plan.change(change, format!("the times of {path} are others"));
+        plan.change(change, format!("the timestamps of {path} differ"));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `find`: files by name, age, size and content.
+//! The `find` module: finds files by name, age, size and content.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
@@ -111,7 +111,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     full.map(|path| args.read(path)).collect()
 }
 
-/// What a file must be like.
+/// The criteria that a file must match.
 struct Wanted {
     patterns: Vec<Pattern>,
     excludes: Vec<Pattern>,
@@ -203,7 +203,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// Those of `found` whose text has a match.
+/// Returns the files in `found` whose content matches `pattern`.
 fn containing<'a>(
     world: &World,
     found: &[(&'a str, &'a PathFacts)],
@@ -213,7 +213,7 @@ fn containing<'a>(
     world.need(files().map(|(path, _)| file_read(path)))?;
     let mut kept = Vec::new();
     for (path, facts) in files() {
-        // What cannot be read has none.
+        // Unreadable files do not match.
         if let Some(Observed::File(Some(bytes))) = world.peek(&file_read(path))
             && pattern.matches(&String::from_utf8_lossy(bytes)).map_err(PlanError::Failed)?
         {
@@ -270,7 +270,8 @@ impl Wanted {
     }
 }
 
-/// `-3d` as seconds, `10m` as bytes: a whole number and one of `units`, which is so many each.
+/// Parses an integer with an optional suffix from `units`, whose multipliers are in `each`: `-3d`
+/// as seconds, `10m` as bytes.
 fn amount(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
     let text = text.trim().to_lowercase();
     let unit = text.chars().last().and_then(|last| units.find(last));
@@ -279,10 +280,10 @@ fn amount(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
     let factor = unit.and_then(|unit| each.get(unit)).copied().unwrap_or(1);
     number
         .and_then(|number| number.checked_mul(factor))
-        .ok_or_else(|| PlanError::failed(format!("`{text}` is no number with one of {units}")))
+        .ok_or_else(|| PlanError::failed(format!("`{text}` is not a number with an optional unit (one of {units})")))
 }
 
-/// A pattern of the shell's kind as a regular expression for a whole name.
+/// Converts a shell glob to a regular expression that matches a whole name.
 pub(super) fn shell_pattern(glob: &str) -> String {
     let mut out = String::from("(?s)^");
     let mut rest = glob.chars();
@@ -293,7 +294,7 @@ pub(super) fn shell_pattern(glob: &str) -> String {
             '[' => {
                 let after = rest.as_str();
                 let first = after.strip_prefix('!').unwrap_or(after);
-                // The first character of a set may be the bracket itself.
+                // The first character of a set may be a literal closing bracket.
                 let end = first.char_indices().skip(1).find(|(_, c)| *c == ']');
                 let Some((end, _)) = end else {
                     out.push_str("\\[");

@@ -1,4 +1,4 @@
-//! `firewalld`: what the zones of firewalld let through.
+//! The `firewalld` module: manages the traffic that firewalld zones allow.
 
 use serde::Deserialize;
 
@@ -71,7 +71,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         ("rich-rule", &args.rich_rule),
         ("icmp-block", &args.icmp_block),
     ];
-    // Each as the name of its option, its value, and whether it shall be there.
+    // Each entry is the option name, its value, and whether it should be enabled.
     let mut things: Vec<(&str, Option<&str>, bool)> = things
         .into_iter()
         .filter_map(|(name, value)| value.as_deref().map(|value| (name, Some(value), wanted)))
@@ -82,11 +82,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if let Some((_, Some(port), _)) = things.iter().find(|(name, ..)| *name == "port")
         && !port.contains('/')
     {
-        return Err(PlanError::failed(format!("`port` is a port and its protocol: {port}/tcp")));
+        return Err(PlanError::failed(format!("`port` must include a protocol, such as {port}/tcp")));
     }
     let mut plan = ModulePlan::default();
     let zone = args.zone.as_ref().map(|zone| format!("--zone={zone}"));
-    // What is not permanent counts at once.
+    // A rule that is not permanent takes effect immediately.
     let places = [(args.permanent, "--permanent"), (args.immediate || !args.permanent, "")];
     if things.is_empty() {
         return zones(world, plan, &args);
@@ -102,7 +102,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                 None => format!("--{verb}-{name}"),
             };
             let output = world.output(&ask(&[&head[..], &[&option("query")]].concat()))?;
-            // 1: no. Anything else says what is wrong.
+            // Exit status 1 means "no". A higher status is an error.
             if output.status > 1 {
                 return Err(PlanError::Failed(text(&output.stderr)));
             }
@@ -123,10 +123,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// A zone itself, that is there or not.
+/// Creates or deletes a zone.
 fn zones(world: &World, mut plan: ModulePlan, args: &Args) -> Result<ModulePlan, PlanError> {
     let (Some(zone), State::Present | State::Absent) = (&args.zone, args.state) else {
-        return Err(PlanError::failed("nothing is named that the firewall should let through"));
+        return Err(PlanError::failed("no service, port or other firewall rule is specified"));
     };
     let zones = world.said(&["firewall-cmd", "--permanent", "--get-zones"])?.unwrap_or_default();
     let is = zones.split_whitespace().any(|known| known == zone);

@@ -1,4 +1,4 @@
-//! `get_url`: a file from the web, on the host.
+//! The `get_url` module: downloads a file to the host.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -10,7 +10,7 @@ use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, pl
 use super::uri::say_answer;
 use crate::protocol::{Change, Done, Observed, PathKind, Read, Save};
 
-/// How long a server may take when it is not said, in seconds.
+/// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 10;
 
 pub(super) static GET_URL: Spec = Spec {
@@ -83,8 +83,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         statuses: vec![200],
     });
     let reason = match found {
-        Some(_) => format!("{path} may be old"),
-        None => format!("{path} is not there"),
+        Some(_) => format!("{path} may be outdated"),
+        None => format!("{path} does not exist"),
     };
     plan.change(Change::Http(Box::new(request)), reason);
     if let Some(found) = found {
@@ -93,7 +93,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// Algorithm and hash that `checksum` means: `sha256:` and a hash, or the address of a file with it.
+/// Parses `checksum` into an algorithm and a hash. It is a prefix such as `sha256:` followed by a
+/// hash or the URL of a checksum file.
 fn digest(
     input: &Input,
     world: &World,
@@ -104,7 +105,7 @@ fn digest(
         return Ok(None);
     }
     let Some((algorithm, hash)) = checksum.split_once(':') else {
-        let why = "`checksum` is an algorithm, a colon and the hash: `sha256:…`";
+        let why = "`checksum` must be an algorithm, a colon and the hash: `sha256:…`";
         return Err(PlanError::failed(why));
     };
     let hash = if ["http://", "https://"].iter().any(|scheme| hash.starts_with(scheme)) {
@@ -131,12 +132,13 @@ fn digest(
     let hash: String = hash.chars().filter(char::is_ascii_alphanumeric).collect();
     let hash = hash.to_lowercase();
     if hash.is_empty() || !hash.chars().all(|each| each.is_ascii_hexdigit()) {
-        return Err(PlanError::failed(format!("`{hash}` is no hash in hex")));
+        return Err(PlanError::failed(format!("`{hash}` is not a hexadecimal hash")));
     }
     Ok(Some((algorithm.to_lowercase(), hash)))
 }
 
-/// The hash of `name` in a list as `sha256sum` or BSD's tools write it, or the only word of the list.
+/// Finds the hash of `name` in a checksum file in `sha256sum` or BSD format. A file with a single
+/// word is the hash itself.
 fn listed<'a>(sums: &'a str, name: &str) -> Option<&'a str> {
     let words: Vec<&str> = sums.split_whitespace().take(2).collect();
     if let [only] = words.as_slice() {

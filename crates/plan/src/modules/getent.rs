@@ -1,4 +1,4 @@
-//! `getent`: entries of the host's databases, as facts.
+//! The `getent` module: returns entries of the host's databases as facts.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -60,7 +60,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         2 => return Err(PlanError::failed(format!("{} has no `{key}`", args.database))),
         _ => {
             let why = text(&output.stderr);
-            return Err(PlanError::failed(format!("cannot ask for {}: {why}", args.database)));
+            return Err(PlanError::failed(format!("cannot query the {} database: {why}", args.database)));
         }
     }
     let mut plan = ModulePlan::default();

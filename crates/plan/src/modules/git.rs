@@ -1,4 +1,4 @@
-//! `git`: a working copy at a version. The host's own git makes it.
+//! The `git` module: checks out a version of a repository, using the host's git.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -7,8 +7,9 @@ use super::tools::{outputs, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 use crate::protocol::{Change, CommandSpec, Done};
 
-/// Its words: repository, directory, version, the remote's name, depth, then `1` for each of: clone,
-/// update, force, submodules, bare, single branch. It prints the commit before and after.
+/// The checkout script. Its arguments are the repository, directory, version, remote name and
+/// depth, then a flag (`1` for on) for each of clone, update, force, submodules, bare and single
+/// branch. It prints the commits before and after.
 const SCRIPT: &str = r#"
 repo=$1 dest=$2 version=$3 remote=$4 depth=$5 clone=$6 update=$7 force=$8 modules=$9
 shift 9
@@ -166,7 +167,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
     let env = own.chain(input.environment.iter().cloned()).collect();
     let mut plan = ModulePlan::default();
-    let reason = format!("{} may have moved", args.repo);
+    let reason = format!("{} may have new commits", args.repo);
     plan.change(Change::Run(CommandSpec { env, ..work(&words) }), reason);
     Ok(plan)
 }

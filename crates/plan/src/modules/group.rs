@@ -1,4 +1,4 @@
-//! `group`: a group of users.
+//! The `group` module: manages a user group.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -49,7 +49,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             argv.push("groupdel");
             argv.extend(args.force.then_some("--force"));
             argv.extend(["--", name]);
-            plan.change(run(&argv), format!("the group {name} is there"));
+            plan.change(run(&argv), format!("the group {name} exists"));
         }
         (None, _) => {
             argv.push("groupadd");
@@ -57,14 +57,14 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             argv.extend(args.non_unique.then_some("--non-unique"));
             argv.extend(wanted.iter().flat_map(|gid| ["--gid", gid]));
             argv.extend(["--", name]);
-            plan.change(run(&argv), format!("there is no group {name}"));
+            plan.change(run(&argv), format!("the group {name} does not exist"));
         }
         (Some(is), _) => {
             if let Some(gid) = wanted.as_ref().filter(|gid| *gid != is) {
                 argv.extend(["groupmod", "--gid", gid]);
                 argv.extend(args.non_unique.then_some("--non-unique"));
                 argv.extend(["--", name]);
-                plan.change(run(&argv), format!("the number of {name} is {is}, should be {gid}"));
+                plan.change(run(&argv), format!("the GID of {name} is {is}, should be {gid}"));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `hostname` and `timezone`: what a machine is called, and where it is.
+//! The `hostname` and `timezone` modules: set the host name and the time zone.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -9,10 +9,10 @@ use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
 use crate::protocol::{Change, FileContent, Observed, Read};
 
-/// The name that the machine gets at its start …
+/// The file with the static host name, which is applied at boot.
 const STATIC: &str = "/etc/hostname";
 
-/// … and has now.
+/// The file with the current host name.
 const NOW: &str = "/proc/sys/kernel/hostname";
 
 pub(super) static HOSTNAME: Spec =
@@ -55,7 +55,7 @@ fn hostname(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     plan.say("name", name.as_str());
     if kept != name || now != name {
-        let reason = format!("the machine is called {now}, and {kept} at its start");
+        let reason = format!("the host name is {now}, and the static host name is {kept}");
         if world.facts()?.service_manager == "systemd" {
             plan.change(run(&["hostnamectl", "set-hostname", &name]), reason);
         } else {
@@ -85,7 +85,7 @@ struct Timezone {
     hwclock: Option<Clock>,
 }
 
-/// What the machine's own clock has.
+/// The time standard of the hardware clock.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 enum Clock {
     #[serde(rename = "UTC")]
@@ -104,12 +104,13 @@ fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if let Some(name) = &args.name {
         let zone = format!("/usr/share/zoneinfo/{name}");
         if world.path(&zone, false)?.is_none() {
-            return Err(PlanError::failed(format!("there is no time zone {name} on the host")));
+            return Err(PlanError::failed(format!("the time zone {name} does not exist on the host")));
         }
         let link = world.path("/etc/localtime", false)?.and_then(|facts| facts.target.as_deref());
         let now = link.and_then(|link| link.split_once("zoneinfo/")).map_or("", |(_, now)| now);
         if now != name {
-            // As timedatectl(1) makes it; a file in its place is a copy of a zone.
+            // Create the link as timedatectl(1) does. A regular file at that path is a copy of a
+            // zone.
             let target = format!("../usr/share/zoneinfo/{name}");
             let path = "/etc/localtime".to_owned();
             if link.is_none() && world.path(&path, false)?.is_some() {
@@ -120,7 +121,7 @@ fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
         let written = line(world, "/etc/timezone")?;
         if !written.is_empty() && written != *name {
-            plan.change(put("/etc/timezone", format!("{name}\n")), format!("it says {written}"));
+            plan.change(put("/etc/timezone", format!("{name}\n")), format!("/etc/timezone contains {written}"));
         }
     }
     if let Some(clock) = args.hwclock {
@@ -129,7 +130,7 @@ fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             let local = if clock == Clock::Local { "1" } else { "0" };
             plan.change(
                 run(&["timedatectl", "set-local-rtc", local]),
-                "the clock has another time",
+                "the hardware clock uses a different time standard",
             );
         }
     }

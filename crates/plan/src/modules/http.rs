@@ -1,4 +1,4 @@
-//! What `uri` and `get_url` share: the request that their arguments mean.
+//! Builds the HTTP request from the arguments that `uri` and `get_url` share.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,8 @@ use serde_json::{Map, Value as Json};
 use super::types::{Input, PlanError, World};
 use crate::protocol::HttpRequest;
 
-/// Keys of a module that sends requests: its own, and those of [`Connection`].
+/// Lists the argument keys of a module that sends requests: the given keys and those of
+/// [`Connection`].
 macro_rules! http_keys {
     ($($key:literal),* $(,)?) => {
         &[$($key,)* "url", "headers", "timeout", "force", "http_agent", "use_proxy", "validate_certs",
@@ -21,7 +22,7 @@ macro_rules! http_keys {
 }
 pub(super) use http_keys;
 
-/// How a server is asked.
+/// The arguments that configure an HTTP request.
 #[derive(Deserialize)]
 pub(super) struct Connection {
     pub(super) url: String,
@@ -45,7 +46,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// A `GET` of `url`.
+    /// Builds a `GET` request for `url`.
     pub(super) fn get(
         &self,
         input: &Input,
@@ -99,7 +100,7 @@ impl Connection {
     }
 }
 
-/// The address without the name and password in it, and these.
+/// Splits a URL into the URL without credentials and the credentials.
 fn without_login(url: &str) -> (String, Option<String>) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -109,7 +110,7 @@ fn without_login(url: &str) -> (String, Option<String>) {
     parts.map_or_else(|| (url.to_owned(), None), |(url, login)| (url, Some(login)))
 }
 
-/// `ns` since 1970 as headers have it.
+/// Formats `ns` since the Unix epoch as an HTTP date.
 pub(super) fn http_date(ns: i64) -> String {
     DateTime::from_timestamp_nanos(ns).format("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }

@@ -1,4 +1,4 @@
-//! `ini_file`: an option in a section of an INI file.
+//! The `ini_file` module: manages an option in a section of an INI file.
 
 use serde::Deserialize;
 
@@ -55,7 +55,7 @@ struct Args {
     modify_inactive_option: bool,
 }
 
-/// What the section must have to be the one that is meant.
+/// An option and values that a section must contain to be selected.
 #[derive(Deserialize)]
 struct Condition {
     option: String,
@@ -81,7 +81,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
     });
     if args.state == State::Present && !args.allow_no_value && values.is_empty() {
-        return Err(PlanError::failed("`value` is missing; `allow_no_value: true` does without"));
+        return Err(PlanError::failed("`value` is required unless `allow_no_value: true` is set"));
     }
     let text = Text::open(world, &world.place(input, &file.path)?)?;
     if text.content.is_none() && !args.create {
@@ -122,10 +122,10 @@ impl Args {
     }
 }
 
-/// The text with the option as it shall be, and what was done.
+/// Returns the edited text and a message that describes the edit.
 fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str) {
     let mut lines = lines(text);
-    // Ansible begins an empty file with an empty line.
+    // Ansible starts an empty file with an empty line.
     if lines.is_empty() {
         lines.push("\n".to_owned());
     }
@@ -160,7 +160,7 @@ fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str
     (lines.concat(), message)
 }
 
-/// Fills a new section.
+/// Appends the options of a new section.
 fn append(lines: &mut Vec<String>, args: &Args, values: &[String]) -> &'static str {
     for condition in &args.section_has_values {
         if Some(&condition.option) != args.option.as_ref() {
@@ -177,8 +177,8 @@ fn append(lines: &mut Vec<String>, args: &Args, values: &[String]) -> &'static s
     "section and option added"
 }
 
-/// Where the section begins, with its title, and ends. Without a name it is what comes before all
-/// titles.
+/// Returns the line range of the section, including its header. The unnamed section is everything
+/// before the first header.
 fn section(lines: &[String], args: &Args) -> Option<(usize, usize)> {
     let end_of = |start: usize| {
         let next = lines.iter().skip(start + 1).position(|line| line.starts_with('['));
@@ -201,7 +201,7 @@ fn section(lines: &[String], args: &Args) -> Option<(usize, usize)> {
     sections.into_iter().find(is_meant)
 }
 
-/// A line's value, if it sets the option.
+/// The value of a line that sets the option.
 struct Found<'a> {
     value: &'a str,
     commented: bool,
@@ -221,7 +221,7 @@ fn value_of<'a>(line: &'a str, option: &str, inactive: bool) -> Option<Found<'a>
     Some(Found { value: value.trim_start_matches(blank), commented: commented.is_some() })
 }
 
-/// Gives `option` its values in the section `own`.
+/// Sets `option` to `values` in the section lines `own`.
 fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) -> &'static str {
     let before = own.clone();
     let mut missing = values;
@@ -236,7 +236,7 @@ fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) ->
             *line = new;
         }
     };
-    // First those lines that have a wanted value already …
+    // First, keep the lines that already have a wanted value.
     for (line, done) in own.iter_mut().zip(&mut done) {
         let Some(found) = value_of(line, option, args.modify_inactive_option) else { continue };
         let known = missing.iter().position(|value| value == found.value);
@@ -249,13 +249,13 @@ fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) ->
             return if *own == before { "OK" } else { "option changed" };
         }
     }
-    // … then others of the option, which get what is missing or go.
+    // Then reuse the option's other lines for the missing values, and remove the rest.
     if args.exclusive && !args.allow_no_value {
         let mut at = 0;
         own.retain_mut(|line| {
             let is_done = done.get(at).copied().unwrap_or_default();
             at += 1;
-            // The section's title is no option, whatever it is called.
+            // The section header is never an option, whatever its name.
             let other = value_of(line, option, args.modify_inactive_option).is_some();
             if is_done || !other {
                 return true;

@@ -1,4 +1,5 @@
-//! `package_facts` and `service_facts`: all packages and services of a host, as facts.
+//! The `package_facts` and `service_facts` modules: return all packages and services of a host as
+//! facts.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
@@ -7,7 +8,7 @@ use super::tools::{ask, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
 use crate::protocol::Read;
 
-/// Asks whichever package manager is there for all that it has installed.
+/// A script that lists the installed packages with the available package manager.
 const PACKAGES: &str = r#"
 if command -v dpkg-query >/dev/null && [ -s /var/lib/dpkg/status ]; then
   echo apt
@@ -26,7 +27,8 @@ echo "none of apt, rpm, pacman and apk is on the host" >&2
 exit 1
 "#;
 
-/// Asks systemd, or else what there is in its place. Lines of different kinds begin with other words.
+/// A script that lists services with systemd, OpenRC or SysV init. Each line starts with a word
+/// that identifies its source.
 const SERVICES: &str = r"
 if [ -d /run/systemd/system ]; then
   systemctl list-units --no-pager --no-legend --type service --all --plain | sed 's/^/unit /'
@@ -88,7 +90,7 @@ fn packages(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(facts("packages", listed(manager, list)))
 }
 
-/// Installed versions by the packages' names.
+/// Parses the installed versions, keyed by package name.
 fn listed(manager: &str, list: &str) -> Map<String, Json> {
     let mut packages: Map<String, Json> = Map::new();
     for line in list.lines() {
@@ -137,7 +139,7 @@ fn services(_: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(facts("services", states(&said(world, SERVICES)?)))
 }
 
-/// States that a unit's file does not change.
+/// Unit states that the unit file's status does not override.
 const BAD: &[&str] = &["not-found", "masked", "failed"];
 
 fn states(said: &str) -> Map<String, Json> {
@@ -156,7 +158,7 @@ fn states(said: &str) -> Map<String, Json> {
                 let service = json!({ "name": name, "state": state, "source": "openrc" });
                 services.insert((*name).to_owned(), service);
             }
-            // Name, whether it was loaded, whether it is active, and how exactly.
+            // The columns are name, load state, active state and sub-state.
             ("unit", [name, load, active, sub, ..]) => {
                 let bad = [load, active, sub].into_iter().find(|word| BAD.contains(word));
                 let state = if *sub == "running" { "running" } else { "stopped" };

@@ -1,4 +1,4 @@
-//! `iptables`: a rule of the kernel's packet filter.
+//! The `iptables` module: manages a rule of the kernel's packet filter.
 
 use serde::Deserialize;
 
@@ -128,12 +128,13 @@ enum Version {
     Both,
 }
 
-/// Words of a rule, in the order in which iptables(8) takes them: a module before its options.
+/// The arguments of a rule in the order that iptables(8) requires: each match module precedes its
+/// options.
 struct Rule(Vec<String>);
 
 impl Rule {
-    /// An option with a value; `!` before it turns it round.
-    #[expect(clippy::ref_option, reason = "it gets the arguments as they are")]
+    /// Appends an option with a value. A leading `!` in the value negates the option.
+    #[expect(clippy::ref_option, reason = "callers pass the argument fields directly")]
     fn with(&mut self, option: &str, value: &Option<String>) -> &mut Self {
         if let Some(value) = value {
             let (not, value) = match value.strip_prefix('!') {
@@ -146,7 +147,7 @@ impl Rule {
         self
     }
 
-    /// A module that options need, unless it is named already.
+    /// Appends a match module if it is `needed` and not already named.
     fn module(&mut self, named: &[String], name: &str, needed: bool) -> &mut Self {
         if needed && !named.iter().any(|known| known == name) {
             self.0.extend(["-m".to_owned(), name.to_owned()]);
@@ -256,11 +257,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let rule = args.rule(*version);
         let rule: Vec<&str> = rule.iter().map(String::as_str).collect();
         if args.flush {
-            act("-F", &[], "a flush is asked for".to_owned());
+            act("-F", &[], "a flush was requested".to_owned());
         } else if let Some(policy) = &args.policy {
             let now = is("-S", &[])?.unwrap_or_default();
             if !now.lines().any(|line| line == format!("-P {chain} {policy}")) {
-                act("-P", &[policy], format!("{chain} has another policy"));
+                act("-P", &[policy], format!("{chain} has a different policy"));
             }
         } else if rule.is_empty() {
             let there = is("-S", &[])?.is_some();
@@ -279,7 +280,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                 (true, Some(Action::Insert)) => ("-I", [number.as_slice(), &rule].concat()),
                 (true, _) => ("-A", rule),
             };
-            let what = if present { "is not there" } else { "is there" };
+            let what = if present { "does not exist" } else { "exists" };
             act(verb, &rest, format!("the rule {what}"));
         }
     }

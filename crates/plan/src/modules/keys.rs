@@ -1,4 +1,4 @@
-//! `apt_key` and `rpm_key`: whose packages are trusted.
+//! The `apt_key` and `rpm_key` modules: manage trusted package signing keys.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -8,7 +8,8 @@ use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
 use crate::protocol::{Change, CommandSpec, HttpRequest, Observed, Read};
 
-/// Its words: `present` or `absent`, the key's number, a key server, a keyring. The key is its input.
+/// The `apt_key` script. Its arguments are `present` or `absent`, the key ID, a key server and a
+/// keyring. It reads the key from stdin.
 const APT: &str = r#"
 state=$1 id=$2 server=$3 ring=$4
 command -v apt-key >/dev/null || {
@@ -32,7 +33,8 @@ fi
 if [ "$(list "$@")" = "$before" ]; then echo unchanged; else echo changed; fi
 "#;
 
-/// Its words: `present` or `absent`, and the key's number if that is all there is of it.
+/// The `rpm_key` script. Its arguments are `present` or `absent`, and the key ID if only the ID was
+/// given.
 const RPM: &str = r#"
 state=$1 id=$2
 if [ -z "$id" ]; then
@@ -88,12 +90,12 @@ impl Args {
     fn state(&self) -> Result<&str, PlanError> {
         match self.state.as_deref().unwrap_or("present") {
             state @ ("present" | "absent") => Ok(state),
-            other => Err(PlanError::failed(format!("`state` is present or absent, not `{other}`"))),
+            other => Err(PlanError::failed(format!("`state` must be present or absent, not `{other}`"))),
         }
     }
 }
 
-/// What is at an address.
+/// Downloads the content at `url`.
 fn fetched(input: &Input, world: &World, args: &Args, url: &str) -> Result<Bytes, PlanError> {
     let request = HttpRequest {
         url: url.to_owned(),
@@ -119,7 +121,7 @@ fn file(input: &Input, world: &World, path: &str) -> Result<Bytes, PlanError> {
     let path = world.place(input, path)?;
     match world.get(&file_read(&path))? {
         Observed::File(Some(bytes)) => Ok(bytes.clone()),
-        Observed::File(None) => Err(PlanError::failed(format!("{path} is not there"))),
+        Observed::File(None) => Err(PlanError::failed(format!("{path} does not exist"))),
         other => Err(odd(other)),
     }
 }
@@ -140,7 +142,7 @@ fn apt(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let spec = work(&["/bin/sh", "-c", APT, "apt_key", state, id, server, ring]);
     let mut plan = ModulePlan::default();
     let change = Change::Run(CommandSpec { stdin: key, ..spec });
-    plan.change(change, "the host may trust other keys");
+    plan.change(change, "the host's trusted keys may differ");
     Ok(plan)
 }
 
@@ -152,7 +154,7 @@ fn rpm(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let is_id = hex.len() >= 8 && hex.chars().all(|each| each.is_ascii_hexdigit() || each == ' ');
     let (stdin, id) = match key {
         _ if is_id && state == "present" => {
-            return Err(PlanError::failed("`key` must be a file or an address for state: present"));
+            return Err(PlanError::failed("`key` must be a file or a URL for state: present"));
         }
         _ if is_id => (None, hex.replace(' ', "")),
         key if key.contains("://") => (Some(fetched(input, world, &args, key)?), String::new()),
@@ -160,6 +162,6 @@ fn rpm(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     let spec = work(&["/bin/sh", "-c", RPM, "rpm_key", state, &id]);
     let mut plan = ModulePlan::default();
-    plan.change(Change::Run(CommandSpec { stdin, ..spec }), "the host may trust other keys");
+    plan.change(Change::Run(CommandSpec { stdin, ..spec }), "the host's trusted keys may differ");
     Ok(plan)
 }

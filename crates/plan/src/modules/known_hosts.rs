@@ -1,4 +1,4 @@
-//! `known_hosts`: the keys that hosts show who logs in there.
+//! The `known_hosts` module: manages SSH host keys in a `known_hosts` file.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,7 +29,7 @@ struct Args {
     state: Option<State>,
 }
 
-/// Marker, names, kind and key of a line (sshd(8)).
+/// The marker, host names, key type and key of a line (sshd(8)).
 struct Entry<'a> {
     marker: Option<&'a str>,
     names: &'a str,
@@ -87,10 +87,10 @@ fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, 
         Some(key) => match Entry::parse(key) {
             Some(entry) if entry.is_of(host) => Some(entry),
             Some(_) => {
-                return Err(format!("the key is not one of {host}: it begins with others' names"));
+                return Err(format!("the key does not belong to {host}: its line starts with other host names"));
             }
             None => {
-                return Err("`key` must be a line of known_hosts: name, kind and key".to_owned());
+                return Err("`key` must be a known_hosts line: host name, key type and key".to_owned());
             }
         },
         None if present => return Err("`key` is missing".to_owned()),
@@ -114,8 +114,7 @@ fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, 
     });
     if let (true, false, Some(entry)) = (present, found, &wanted) {
         let line = if args.hash_host {
-            // The salt is in the file for everybody; the same for the same key, so that a plan is the
-            // same each time.
+            // The salt is public anyway. Derive it from the key so that the plan is deterministic.
             let salt = Sha1::digest(format!("{host} {}", entry.key));
             let name = format!("|1|{}|{}", STANDARD.encode(salt), hashed_name(&salt, host));
             let words = entry.marker.into_iter().chain([name.as_str(), entry.kind, entry.key]);
@@ -155,6 +154,6 @@ mod tests {
         let hashed = json!({"name": "git.lan", "key": "git.lan ssh-rsa BBB", "hash_host": true});
         let hashed = file("", hashed).unwrap();
         assert!(hashed.starts_with("|1|") && !hashed.contains("git"), "{hashed}");
-        assert_eq!(file(&hashed, absent).unwrap(), "", "it is found again");
+        assert_eq!(file(&hashed, absent).unwrap(), "", "the hashed entry is matched");
     }
 }

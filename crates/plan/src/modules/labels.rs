@@ -1,16 +1,16 @@
-//! SELinux's label and the attributes of the file system that a file shall have. All modules that make
-//! files take them, and what they plan gets them at its end.
+//! Applies SELinux labels and file system attributes. All modules that create files accept these
+//! arguments, and the changes are appended to their plans.
 
 use super::args::text;
 use super::tools::run;
 use super::types::{Input, ModulePlan, PlanError, Spec, World};
 use crate::protocol::Change;
 
-/// Arguments and options of chcon(1), in the order of a label's parts.
+/// The module arguments and their chcon(1) options, in the order of a label's parts.
 const PARTS: [(&str, &str); 4] =
     [("seuser", "--user"), ("serole", "--role"), ("setype", "--type"), ("selevel", "--range")];
 
-/// What `spec` plans for `input`, with the labels that are asked for.
+/// Returns the plan of `spec` for `input`, extended with the requested labels.
 pub fn plan(spec: &Spec, input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut plan = (spec.plan)(input, world)?;
     let attributes = text(&input.args, &["attributes", "attr"]);
@@ -22,13 +22,13 @@ pub fn plan(spec: &Spec, input: &Input, world: &World) -> Result<ModulePlan, Pla
     let path = text(&plan.result, &["dest", "path"]);
     let Some(path) = path.or(text(&input.args, &["path", "dest", "name"])) else { return Ok(plan) };
     let path = world.place(input, path)?;
-    // What is put in place gets its label anew.
+    // A file that is created or replaced must be labelled again.
     let is_new = plan.changes.iter().any(|change| !matches!(change, Change::SetAttributes { .. }));
     if !matches!(world.facts()?.selinux.as_str(), "" | "disabled") {
         let now = if is_new { None } else { world.said(&["stat", "--format=%C", "--", &path])? };
         let now: Vec<&str> = now.as_deref().unwrap_or_default().splitn(4, ':').collect();
         let differs = |(at, part): (usize, &Option<(&'static str, &str)>)| {
-            // `_default` is what the policy says, which it has already.
+            // `_default` means the policy's label, which the file already has.
             let (option, wanted) = part.filter(|(_, wanted)| *wanted != "_default")?;
             (now.get(at) != Some(&wanted)).then(|| format!("{option}={wanted}"))
         };
@@ -59,7 +59,8 @@ pub fn plan(spec: &Spec, input: &Input, world: &World) -> Result<ModulePlan, Pla
     Ok(plan)
 }
 
-/// Whether a file whose attributes lsattr(1) shows as `now` is as chattr(1) would make it with `wanted`.
+/// Returns whether the attributes `now`, as shown by lsattr(1), already match what chattr(1) would
+/// set for `wanted`.
 fn has(now: &str, wanted: &str) -> bool {
     let (how, letters) = match wanted.split_at_checked(1) {
         Some((how @ ("+" | "-" | "="), letters)) => (how, letters),

@@ -1,4 +1,4 @@
-//! `lineinfile`: one line of a text is there, or is not.
+//! The `lineinfile` module: ensures that a line is present in or absent from a file.
 
 use serde::Deserialize;
 
@@ -86,7 +86,7 @@ fn check(args: &Args) -> Result<(), PlanError> {
     let why = if given(&args.insertafter, &args.insertbefore) {
         "`insertafter` and `insertbefore` exclude each other"
     } else if given(&args.regexp, &args.search_string) {
-        "`regexp` and `search_string` exclude each other"
+        "`regexp` and `search_string` are mutually exclusive"
     } else if args.state == State::Present && args.line.is_none() {
         "`line` is missing"
     } else if args.state == State::Present && args.backrefs && args.regexp.is_none() {
@@ -99,11 +99,11 @@ fn check(args: &Args) -> Result<(), PlanError> {
     Err(PlanError::failed(why))
 }
 
-/// Which line is meant.
+/// The criterion that selects the line to edit.
 enum Target {
     Pattern(Pattern),
     Part(String),
-    /// The line itself.
+    /// Only an exact match of `line`.
     Whole,
 }
 
@@ -125,7 +125,7 @@ impl Target {
     }
 }
 
-/// The place of the line of `lines` that `is` wants: the last one, or the first with `first`.
+/// Returns the index of the last line that satisfies `is`, or of the first if `first` is set.
 fn find(
     lines: &[String],
     first: bool,
@@ -143,7 +143,7 @@ fn find(
     Ok(found)
 }
 
-/// Makes the line part of `lines`; what was done, if anything.
+/// Ensures that the line is in `lines`. Returns a message if anything changed.
 fn present(
     lines: &mut Vec<String>,
     args: &Args,
@@ -171,7 +171,7 @@ fn present(
         *place = new;
         return Ok(Some("line replaced".to_owned()));
     }
-    // Without its groups the line would be half of one.
+    // Without a match, the backreferences in the line cannot be expanded.
     if args.backrefs {
         return Ok(None);
     }
@@ -183,7 +183,7 @@ fn present(
     Ok(Some("line added".to_owned()))
 }
 
-/// Where a new line goes.
+/// Returns the index at which a new line is inserted.
 fn insertion(lines: &[String], args: &Args) -> Result<usize, String> {
     let (anchor, behind) = match (&args.insertafter, &args.insertbefore) {
         (Some(anchor), _) => (anchor, 1),
@@ -200,7 +200,7 @@ fn insertion(lines: &[String], args: &Args) -> Result<usize, String> {
     Ok(found.map_or(lines.len(), |at| at + behind))
 }
 
-/// Takes the line out of `lines`; what was done, if anything.
+/// Removes the matching lines from `lines`. Returns a message if anything changed.
 fn absent(lines: &mut Vec<String>, args: &Args, target: &Target) -> Result<Option<String>, String> {
     let line = args.line.as_deref().unwrap_or_default();
     let mut kept = Vec::new();

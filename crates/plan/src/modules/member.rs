@@ -1,5 +1,5 @@
-//! `member`: the store's members: wait until a node's votes, can be spared or has caught up, let
-//! another lead, or remove those that are gone.
+//! The `member` module: manages the store's members. It waits until a node's member is a voter, can
+//! be stopped safely or has caught up, transfers leadership, or removes lost members.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -29,24 +29,24 @@ struct Args {
     data_dir: String,
     supervisor: String,
     timeout: Option<u64>,
-    /// The node is K3s's; the run fills it in.
+    /// The K3s node, if the host runs K3s. The runner sets this field.
     k3s: Option<K3sNode>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum State {
-    /// It votes.
+    /// The member is a voter.
     Voter,
-    /// It is a member no more.
+    /// The member has been removed.
     Absent,
-    /// It does not lead.
+    /// The member is not the leader.
     Follower,
-    /// The others can do without it.
+    /// The cluster keeps its quorum without the member.
     Spare,
-    /// It votes, is ready and has caught up.
+    /// The member is a voter, is ready and has caught up.
     CaughtUp,
-    /// The cluster knows no node of this name.
+    /// The cluster has no node with this name.
     Forgotten,
 }
 
@@ -66,19 +66,20 @@ fn look(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>) -> Read {
     Read::Cluster { data_dir: data_dir.to_owned(), supervisor: supervisor.to_owned() }
 }
 
-/// Whether `member` belongs to `node`: its name is the node's and eight hex digits.
+/// Returns whether `member` belongs to `node`. A member's name is the node name plus eight hex
+/// digits.
 fn belongs(member: &MemberView, node: &str) -> bool {
     member.name.rsplit_once('-').is_some_and(|(name, _)| name == node)
 }
 
-/// Whether the member of `node` votes and answers; else what is missing.
+/// Checks that the member of `node` is a voter and responds. The error is the unmet condition.
 pub(super) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
-    let view = view.ok_or("the node does not answer")?;
+    let view = view.ok_or("the node does not respond")?;
     let own = view.members.iter().filter(|member| belongs(member, node));
     match own.max_by_key(|member| (member.voter, member.healthy)) {
         None => Err(format!("no member of the cluster belongs to {node}")),
-        Some(member) if !member.voter => Err(format!("{node} does not vote yet")),
-        Some(member) if !member.healthy => Err(format!("the member of {node} does not answer")),
+        Some(member) if !member.voter => Err(format!("{node} is not a voter yet")),
+        Some(member) if !member.healthy => Err(format!("the member of {node} does not respond")),
         Some(_) => Ok(()),
     }
 }
@@ -110,15 +111,15 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     match args.state {
         State::Voter => {
             let until = Until::Voter { node: node()? };
-            wait(&mut plan, seen, "the node's member to vote and answer", until);
+            wait(&mut plan, seen, "the node's member to become a voter and respond", until);
         }
         State::Spare => {
             let until = Until::Spare { node: node()? };
-            wait(&mut plan, seen, "the other servers to be enough without this one", until);
+            wait(&mut plan, seen, "the other servers to have quorum without this one", until);
         }
         State::CaughtUp => {
             let until = Until::CaughtUp { node: node()? };
-            wait(&mut plan, seen, "the node to vote and to have caught up", until);
+            wait(&mut plan, seen, "the node to become a voter and catch up", until);
         }
         State::Forgotten => {
             let node = node()?;
@@ -129,13 +130,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                     supervisor: args.supervisor.clone(),
                     name: node.clone(),
                 };
-                plan.change(change, format!("the cluster knows a node {node}"));
+                plan.change(change, format!("the node {node} is registered in the cluster"));
             }
         }
         State::Follower => {
             let node = node()?;
             if rolling::hands_over(view.as_deref(), &node) {
-                plan.change(hand_over(&args), format!("{node} leads"));
+                plan.change(hand_over(&args), format!("{node} is the leader"));
             }
         }
         State::Absent => {
@@ -146,7 +147,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             let named: Vec<String> = named.map(|member| member.id.clone()).collect();
             for id in args.ids.iter().cloned().chain(named) {
                 let Some(member) = members.iter().find(|member| member.id == id) else { continue };
-                let reason = format!("the member {} ({id}) is gone for good", member.name);
+                let reason = format!("the member {} ({id}) is permanently lost", member.name);
                 let change = match &args.k3s {
                     Some(node) => Change::RemoveK3sMember { node: node.clone(), member: id },
                     None => Change::RemoveMember {

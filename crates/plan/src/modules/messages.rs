@@ -1,4 +1,4 @@
-//! `debug`, `fail` and `set_fact`: what concerns the run alone.
+//! The `debug`, `fail` and `set_fact` modules, which affect only the run and not the host.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -24,7 +24,7 @@ struct Debug {
     verbosity: Option<u64>,
 }
 
-/// An expression with its value, as [`Spec::expressions`] come.
+/// An expression and its value, in the form in which [`Spec::expressions`] are passed.
 #[derive(Deserialize)]
 struct Evaluated {
     expression: String,
@@ -35,7 +35,7 @@ fn debug(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     let args: Debug = input.decode()?;
     let mut plan = ModulePlan { speaks: true, ..ModulePlan::default() };
     if args.verbosity.is_some_and(|least| u64::from(input.verbosity) < least) {
-        plan.skipped = Some("shown with more -v only".to_owned());
+        plan.skipped = Some("requires a higher verbosity (-v)".to_owned());
         return Ok(plan);
     }
     match args.var.and_then(|mut each| each.pop()) {
@@ -57,7 +57,7 @@ fn fail(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     Ok(ModulePlan { failed: Some(why), ..ModulePlan::default() })
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the table's type")]
+#[expect(clippy::unnecessary_wraps, reason = "the module table requires this signature")]
 fn set_fact(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     let facts: Map<String, Json> = input
         .args

@@ -1,11 +1,11 @@
-//! How a play goes on: `meta` and `pause`.
+//! The `meta` and `pause` modules, which control the flow of a play.
 
 use serde::Deserialize;
 
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, nothing_to_see, plain};
 use crate::protocol::Read;
 
-/// `flush_handlers`, `end_play` and the like; the run carries them out.
+/// The `meta` module (`flush_handlers`, `end_play` and so on). The runner performs the actions.
 pub(super) static META: Spec = Spec {
     free_form: Some("action"),
     ..plain("meta", &["action"], &["action"], nothing_to_see, meta)
@@ -36,7 +36,7 @@ enum Action {
     Noop,
 }
 
-/// Only checks the argument.
+/// Only validates the argument.
 fn meta(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     input.decode::<Meta>().map(|_| ModulePlan::default())
 }

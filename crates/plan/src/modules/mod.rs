@@ -1,10 +1,11 @@
-//! Ansible-style modules: typed arguments, what to observe, and a pure plan of changes.
+//! Ansible-style modules: typed arguments, host observations and a pure plan of changes.
 //!
-//! A module is an entry of a table ([`Spec`]): its arguments, what to read on the host as far as
-//! the arguments are known ([`Spec::observe`]), and a pure function from arguments and observations
-//! to changes ([`Spec::plan`]). A plan that lacks an observation says which, and is asked again.
+//! A module is a table entry ([`Spec`]) with its arguments, the reads to perform on the host for
+//! the arguments known so far ([`Spec::observe`]), and a pure function from arguments and
+//! observations to changes ([`Spec::plan`]). If an observation is missing, the function requests it
+//! and is called again.
 //!
-//! A module never talks to a host itself, and knows nothing of plays, loops and conditions.
+//! Modules never contact a host themselves and do not depend on plays, loops or conditions.
 
 mod alternatives;
 mod apt;
@@ -91,7 +92,7 @@ pub use types::{
     PlanError, PythonModule, Spec, TreeFile, Until, Wait, World,
 };
 
-/// All modules, by name.
+/// All modules, sorted by name.
 static TABLE: &[&Spec] = &[
     &engine::ADD_HOST,
     &alternatives::ALTERNATIVES,
@@ -177,18 +178,17 @@ static TABLE: &[&Spec] = &[
     &yum_repository::YUM_REPOSITORY,
 ];
 
-/// Collections whose modules are built in, as far as they are.
+/// The collection prefixes that may qualify the name of a built-in module.
 const COLLECTIONS: &[&str] =
     &["ansible.builtin.", "ansible.legacy.", "ansible.posix.", "community.general.", "k3sup."];
 
-/// The built-in module `name`: its own name or a qualified one of Ansible's collections
-/// (`ansible.builtin.copy`).
+/// Finds a built-in module by its short name or its fully qualified name (`ansible.builtin.copy`).
 pub fn find(name: &str) -> Option<&'static Spec> {
     let short = COLLECTIONS.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
     TABLE.iter().find(|spec| spec.name == short).copied()
 }
 
-/// Names of all modules, sorted.
+/// Returns the sorted names of all modules.
 pub fn names() -> impl Iterator<Item = &'static str> + Clone {
     TABLE.iter().map(|spec| spec.name)
 }

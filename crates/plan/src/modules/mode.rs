@@ -1,9 +1,9 @@
-//! Permission bits: in digits, as chmod(1) has them in letters, or those of the source.
+//! File modes: octal, symbolic as in chmod(1), or preserved from the source.
 
 use serde::{Deserialize, Deserializer, de};
 use serde_json::Value as Json;
 
-/// What the executor's programs take away from new files' bits.
+/// The umask of the programs that the executor runs.
 const UMASK: u32 = 0o022;
 
 /// The argument `mode`.
@@ -11,23 +11,23 @@ const UMASK: u32 = 0o022;
 pub(super) enum Mode {
     /// `"0644"`, or a number that YAML read as octal.
     Bits(u32),
-    /// `u=rwX,go=rX`.
+    /// A symbolic mode such as `u=rwX,go=rX`.
     Letters(Vec<Clause>),
-    /// `preserve`: as the source has them.
+    /// `preserve`: the mode of the source.
     Preserve,
 }
 
-/// One part of a mode in letters: `u+rw`.
+/// One clause of a symbolic mode, such as `u+rw`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Clause {
-    /// `u`, `g`, `o`; none means all, but for what the umask takes.
+    /// The classes `u`, `g` and `o`. Empty means all of them, subject to the umask.
     who: String,
-    /// `+`, `-` or `=`, and the letters behind it.
+    /// The operators (`+`, `-` or `=`), each with the letters that follow it.
     operations: Vec<(char, String)>,
 }
 
 impl Mode {
-    /// The bits that something gets which has `current` ones.
+    /// Returns the result of applying this mode to the `current` bits.
     pub(super) fn apply(&self, current: u32, is_directory: bool) -> u32 {
         match self {
             Self::Bits(bits) => *bits,
@@ -38,7 +38,7 @@ impl Mode {
         }
     }
 
-    /// The bits of something new.
+    /// Returns the bits for a new file or directory.
     pub(super) fn fresh(&self, is_directory: bool) -> u32 {
         let default = if is_directory { 0o777 } else { 0o666 };
         self.apply(default & !UMASK, is_directory)
@@ -86,7 +86,7 @@ impl Clause {
     }
 }
 
-/// How far the three bits of `who` are to the left, and the special bit that is theirs.
+/// Returns the shift of the three permission bits of `who`, and the special bit of that class.
 fn place(who: char) -> (u32, u32) {
     match who {
         'u' => (6, 0o4000),
@@ -116,8 +116,8 @@ fn of_letters(who: char, letters: &str, before: u32, is_directory: bool) -> u32 
     })
 }
 
-/// Whether YAML read `bits` as octal: 01777 was, 644 was not and would be 01204. Nobody lets others do
-/// what the owner may not.
+/// Guesses whether YAML read `bits` as octal: 01777 was, while 644 was not and would be 01204.
+/// Assumes that no real mode gives others a permission that the owner lacks.
 fn was_octal(bits: u32) -> bool {
     let (owner, others) = (bits >> 6 & 0o7, bits >> 3 & 0o7 | bits & 0o7);
     owner & 0o4 != 0 && others & !owner == 0
@@ -132,7 +132,7 @@ impl<'de> Deserialize<'de> for Mode {
                 let clauses: Option<Vec<Clause>> =
                     text.split(',').map(|clause| Clause::parse(clause.trim())).collect();
                 return clauses.map(Self::Letters).ok_or_else(|| {
-                    de::Error::custom(format!("`{text}` is no mode as in `u=rwX,go=rX`"))
+                    de::Error::custom(format!("`{text}` is not a valid symbolic mode such as `u=rwX,go=rX`"))
                 });
             }
             Json::String(text) => u32::from_str_radix(text.trim().trim_start_matches("0o"), 8).ok(),

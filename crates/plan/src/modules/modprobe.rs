@@ -1,4 +1,4 @@
-//! `modprobe`: a module of the kernel, now and after the next start.
+//! The `modprobe` module: loads or unloads a kernel module, now and at boot.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -11,10 +11,10 @@ use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::protocol::{Change, FileContent, Observed, Read};
 
-/// Where systemd and others look for modules to load at each start (modules-load.d(5)) …
+/// The directory that lists the modules to load at boot (modules-load.d(5)).
 const LOADED: &str = "/etc/modules-load.d";
 
-/// … and modprobe for their parameters (modprobe.d(5)).
+/// The directory with module parameters (modprobe.d(5)).
 const OPTIONS: &str = "/etc/modprobe.d";
 
 pub(super) static MODPROBE: Spec =
@@ -68,7 +68,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// Whether the kernel has the module, also when it is built in.
+/// Returns whether the module is loaded or built into the kernel.
 fn is_loaded(world: &World, name: &str) -> Result<bool, PlanError> {
     let read = |path: &str| match world.get(&file_read(path))? {
         Observed::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
@@ -84,7 +84,7 @@ fn is_loaded(world: &World, name: &str) -> Result<bool, PlanError> {
     Ok(built_in.lines().any(|line| line.trim_end().ends_with(&file)))
 }
 
-/// The texts of a directory's files.
+/// Returns the path and content of each file in a directory.
 fn texts(world: &World, directory: &str) -> Result<Vec<(String, String)>, PlanError> {
     let names = match world.get(&Read::Directory { path: directory.to_owned() })? {
         Observed::Names(names) => names.clone().unwrap_or_default(),
@@ -101,8 +101,8 @@ fn texts(world: &World, directory: &str) -> Result<Vec<(String, String)>, PlanEr
     Ok(paths.into_iter().filter_map(read).collect())
 }
 
-/// Has the module loaded at each start with its parameters, or not any more: lines of others that say so
-/// become comments.
+/// Enables or disables loading the module at boot with its parameters. Conflicting lines in
+/// existing files are commented out.
 fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Result<(), PlanError> {
     let name = args.name.as_str();
     let bare = |line: &str| line.split(['#', ';']).next().unwrap_or_default().trim().to_owned();
@@ -134,13 +134,13 @@ fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Resu
         text.split_inclusive('\n').map(line).collect()
     };
     if wanted && !is_loaded {
-        let reason = format!("{name} is not loaded at the start");
+        let reason = format!("{name} is not loaded at boot");
         plan.change(put(format!("{LOADED}/{name}.conf"), format!("{name}\n")), reason);
     } else if !wanted && is_loaded {
         for (path, text) in &loads {
             let new = without(text, &|line| bare(line) == name);
             if new != *text {
-                plan.change(put(path.clone(), new), format!("{path} loads {name} at the start"));
+                plan.change(put(path.clone(), new), format!("{path} loads {name} at boot"));
             }
         }
     }
@@ -152,13 +152,13 @@ fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Resu
     for (path, text) in &options {
         let new = without(text, &|line| option(line).is_some());
         if new != *text {
-            plan.change(put(path.clone(), new), format!("{path} has other parameters of {name}"));
+            plan.change(put(path.clone(), new), format!("{path} sets different parameters for {name}"));
         }
     }
     if !params.is_empty() {
         let params = args.params.split_whitespace();
         let lines: Vec<String> = params.map(|param| format!("options {name} {param}\n")).collect();
-        let reason = format!("the parameters of {name} are others");
+        let reason = format!("the parameters of {name} differ");
         plan.change(put(format!("{OPTIONS}/{name}.conf"), lines.concat()), reason);
     }
     Ok(())

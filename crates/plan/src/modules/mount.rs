@@ -1,4 +1,4 @@
-//! `mount`: a file system in its place, now and after the next start.
+//! The `mount` module: mounts a file system, now and at boot.
 
 use serde::Deserialize;
 
@@ -56,7 +56,7 @@ enum State {
     Ephemeral,
 }
 
-/// A line of fstab(5) or of the kernel's table: source, place, type, options.
+/// A line of fstab(5) or the kernel's mount table: source, mount point, type and options.
 struct Line {
     fields: Vec<String>,
 }
@@ -73,7 +73,7 @@ impl Line {
     }
 }
 
-/// Blanks and the like are written as octal numbers.
+/// Decodes the octal escapes for spaces, tabs and backslashes.
 fn plain_field(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 }
@@ -89,7 +89,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let kind = args.fstype.clone().unwrap_or_default();
     let in_fstab = matches!(args.state, State::Present | State::Mounted);
     if (in_fstab || args.state == State::Ephemeral) && (args.src.is_none() || kind.is_empty()) {
-        return Err(PlanError::failed("`src` and `fstype` are needed for that state"));
+        return Err(PlanError::failed("this state requires `src` and `fstype`"));
     }
     let table = match world.get(&file_read("/proc/mounts"))? {
         Observed::File(bytes) => text(bytes.as_deref().unwrap_or_default()),
@@ -128,7 +128,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         State::Present | State::AbsentFromFstab | State::Unmounted => {}
         State::Mounted | State::Ephemeral if is_mounted => {
             if rewritten && kind != "swap" {
-                let reason = format!("{place} is mounted as it was");
+                let reason = format!("{place} is mounted with its old settings");
                 plan.change(run(&["mount", "-o", "remount", place]), reason);
             }
         }
@@ -153,22 +153,23 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             plan.change(change, reason);
         }
         State::Remounted => {
-            plan.change(run(&["mount", "-o", "remount", place]), "it is asked for");
+            plan.change(run(&["mount", "-o", "remount", place]), "a remount was requested");
         }
         State::Absent => {
             if is_mounted {
                 plan.change(run(&["umount", place]), away);
             }
             if world.path(place, false)?.is_some() {
-                // Only an empty directory goes.
-                plan.change(run(&["rmdir", "--", place]), format!("{place} is there"));
+                // Remove the directory only if it is empty.
+                plan.change(run(&["rmdir", "--", place]), format!("{place} exists"));
             }
         }
     }
     Ok(plan)
 }
 
-/// `text` with the line of `place` as `wanted`, or without it. Swap has no place: its source counts.
+/// Returns `text` with the line for `place` set to `wanted`, or removed. Swap has no mount point
+/// and is matched by its source.
 fn with(text: &str, src: &str, place: &str, kind: &str, wanted: Option<&str>) -> String {
     let is_own = |line: &str| {
         Line::parse(line).is_some_and(|line| {
@@ -185,7 +186,7 @@ fn with(text: &str, src: &str, place: &str, kind: &str, wanted: Option<&str>) ->
             let is: Vec<&str> = line.split_whitespace().collect();
             let mut full = is.clone();
             full.extend(["0"; 2].iter().take(6_usize.saturating_sub(is.len())));
-            // A line that says the same stays as somebody has written it.
+            // Keep the original formatting of an equivalent line.
             out.push_str(if full.join(" ") == wanted { line } else { wanted });
         } else {
             continue;

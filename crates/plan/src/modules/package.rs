@@ -1,4 +1,4 @@
-//! `package`: packages of the host's own package manager that are there, or not.
+//! The `package` module: installs or removes packages with the host's package manager.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -9,13 +9,13 @@ use super::{apt, dnf};
 use crate::protocol::{Change, Done, PackageAction, Read};
 
 pub(super) static PACKAGE: Spec = Spec {
-    // Whatever the host's own package manager takes.
+    // Accept any argument of the host's package manager.
     any_key: true,
     conclude,
     ..plain("package", &["name", "state", "update_cache", "use"], &[], observe, plan)
 };
 
-/// What is asked of every package manager. `S` is what packages can be.
+/// The arguments common to all package managers. `S` is the type of the package state.
 #[derive(Deserialize)]
 pub(super) struct Asked<S = State> {
     #[serde(alias = "pkg", alias = "package", default)]
@@ -26,13 +26,13 @@ pub(super) struct Asked<S = State> {
 }
 
 impl<S> Asked<S> {
-    /// The packages; an empty text names none.
+    /// Returns the package names, skipping empty strings.
     pub(super) fn names(&self) -> Vec<&str> {
         self.name.iter().map(String::as_str).filter(|name| !name.is_empty()).collect()
     }
 }
 
-/// What a package can be.
+/// The desired state of a package.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
@@ -60,7 +60,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
     }
     if names.is_empty() {
-        return Err(PlanError::failed("argument `name` names no package"));
+        return Err(PlanError::failed("argument `name` is empty"));
     }
     let (action, there, what) = match asked.state {
         Some(State::Absent) => (PackageAction::Remove, false, "is installed"),
@@ -76,7 +76,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     if facts.manager.is_none() {
         return Err(PlanError::failed(format!(
-            "{} {what}, and none of apt, dnf and apk is there to change that",
+            "{} {what}, and the host has none of apt, dnf and apk",
             names.join(", ")
         )));
     }
@@ -85,7 +85,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// Whether something changed, by what apt and dnf say in the end.
+/// Sets `changed` from the summary that apt or dnf prints.
 pub(super) fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
     let mut changed = None;
     for output in outputs(done) {

@@ -1,4 +1,4 @@
-//! `pacman`: packages of Arch Linux.
+//! The `pacman` module: manages packages on Arch Linux.
 
 use serde::Deserialize;
 
@@ -37,10 +37,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         plan.change(run(&[&["pacman"], verb, &["--noconfirm"], &more, names].concat()), reason);
     };
     if asked.update_cache {
-        act(&mut plan, &["--sync", "--refresh"], &[], "the lists may be old".to_owned());
+        act(&mut plan, &["--sync", "--refresh"], &[], "the package lists may be outdated".to_owned());
     }
     if args.upgrade {
-        act(&mut plan, &["--sync", "--sysupgrade"], &[], "packages may be old".to_owned());
+        act(&mut plan, &["--sync", "--sysupgrade"], &[], "packages may be outdated".to_owned());
     }
     if names.is_empty() {
         return Ok(plan);

@@ -1,24 +1,25 @@
-//! Paths as people write them: `~`, `~user`, `$HOME` and `..` are gone when a host is asked.
+//! Expands user-written paths: `~`, `~user`, `$HOME` and `..` are resolved before a path is sent to
+//! a host.
 
 use super::types::{Input, PlanError, World};
 
-/// Whose `~` is meant.
+/// The source of the home directory for `~`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Home {
-    /// As programs see it: the environment's `HOME`.
+    /// The `HOME` environment variable, as programs see it.
     Environment,
-    /// As the accounts have it.
+    /// The user's account entry.
     Account,
 }
 
 impl World {
-    /// `path` in full, as a program on the host would take it.
+    /// Expands `path` as a program on the host would.
     pub(super) fn place(&self, input: &Input, path: &str) -> Result<String, PlanError> {
         self.full(input, path, Home::Environment)
     }
 
-    /// `path` in full for what is sent from the control machine: `~` is the home that the account of
-    /// who logs in has, whatever the environment says.
+    /// Expands `path` for transfers from the control node: `~` is the home directory in the login
+    /// user's account, regardless of the environment.
     pub(super) fn place_of_login(&self, input: &Input, path: &str) -> Result<String, PlanError> {
         self.full(input, path, Home::Account)
     }
@@ -48,7 +49,7 @@ impl World {
     fn home_of(&self, name: &str) -> Result<String, PlanError> {
         match self.user(name)? {
             Some(user) => Ok(user.home.clone()),
-            None => Err(PlanError::failed(format!("there is no user {name}, so no `~{name}`"))),
+            None => Err(PlanError::failed(format!("cannot expand `~{name}`: user {name} does not exist"))),
         }
     }
 
@@ -62,7 +63,7 @@ impl World {
     }
 }
 
-/// `path` without `..`, `.` and double slashes; a slash at its end stays.
+/// Returns `path` without `..`, `.` and double slashes, keeping a trailing slash.
 pub(super) fn without_parents(path: String) -> String {
     if !path.starts_with('/') || !path.split('/').any(|part| part == "..") {
         return path;
@@ -79,12 +80,12 @@ pub(super) fn without_parents(path: String) -> String {
     format!("/{}{end}", parts.join("/"))
 }
 
-/// Whether `path`, appended to a directory, stays below it as far as names can tell.
+/// Returns whether `path`, appended to a directory, lexically stays inside it.
 pub(super) fn stays_below(path: &str) -> bool {
     !path.split('/').any(|part| part == "..")
 }
 
-/// The directory that `path` is in.
+/// Returns the parent directory of `path`.
 pub(super) fn parent(path: &str) -> &str {
     match path.trim_end_matches('/').rsplit_once('/') {
         Some(("", _)) | None => "/",
@@ -92,7 +93,7 @@ pub(super) fn parent(path: &str) -> &str {
     }
 }
 
-/// The last part of `path`.
+/// Returns the last component of `path`.
 pub(super) fn file_name(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! `pod_probe`: finds out, through a K3s server, whether pods can start on nodes.
+//! The `pod_probe` module: checks, through a K3s server, whether pods can start on nodes.
 //!
 //! The result has `failures` and `inconclusive`, each a mapping of node names to reasons. The task
-//! itself does not fail, so that a playbook can fail the hosts concerned.
+//! itself does not fail, so that a playbook can fail the affected hosts.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -26,7 +26,7 @@ struct Args {
     #[serde(default)]
     if_stuck: Vec<String>,
     timeout: Option<u64>,
-    /// The host's K3s node; the run fills it in.
+    /// The host's K3s node. The runner sets this field.
     k3s: Option<K3sNode>,
 }
 
@@ -44,7 +44,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             other => return Err(odd(other)),
         }
     }
-    // The probe is gone when the task ends.
+    // The probe is removed before the task ends, so nothing changes.
     let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
     plan.say("failures", Map::new());
     plan.say("inconclusive", Map::new());

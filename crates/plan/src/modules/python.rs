@@ -1,7 +1,8 @@
-//! Every other module: the Python one that Ansible has, or that lies beside the playbook, run on the host.
+//! Runs modules that are not built in: Ansible's Python modules, or modules next to the playbook,
+//! executed on the host.
 //!
-//! What it imports of Ansible goes over once, as archives; then each task is one process that gets the
-//! module and its arguments through standard input.
+//! The Ansible code that they import is uploaded once, as archives. Each task is then one process
+//! that receives the module and its arguments on standard input.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,11 @@ use super::types::{
 };
 use crate::protocol::{Change, CommandSpec, Done, FileContent, Output, Read};
 
-/// How long a module may take, in milliseconds: a day.
+/// The timeout of a module in milliseconds (one day).
 const TIMEOUT_MS: u64 = 24 * 3600 * 1000;
 
-/// Finds Python and gives it the program. Its words: an interpreter that the inventory names, and the
-/// program.
+/// A script that finds Python and runs the program. Its arguments are the interpreter from the
+/// inventory and the program.
 const LAUNCH: &str = r#"
 for python in "$1" python3 /usr/bin/python3 /usr/libexec/platform-python python; do
   [ -n "$python" ] && command -v "$python" >/dev/null 2>&1 && exec "$python" -c "$2"
@@ -30,7 +31,8 @@ echo "no Python on the host" >&2
 exit 127
 "#;
 
-/// Runs a module as Ansible does: as the main program, with its arguments where `AnsibleModule` looks.
+/// Runs a module as Ansible does: as `__main__`, with its arguments where `AnsibleModule` expects
+/// them.
 const PROGRAM: &str = r"
 import atexit, base64, json, os, shutil, sys, tempfile, types
 sent = json.load(sys.stdin)
@@ -60,7 +62,7 @@ sys.argv = [main.__file__]
 exec(compile(sent['source'], main.__file__, 'exec'), main.__dict__)
 ";
 
-/// Runs a program that reads its arguments from the file that it is given.
+/// A script that runs a program with the path of a file that contains its arguments.
 const WITH_FILE: &str = r#"
 args=$(mktemp) || exit 1
 trap 'rm -f "$args"' EXIT
@@ -68,16 +70,17 @@ cat >"$args"
 "$0" "$args"
 "#;
 
-/// Modules that are not built in, by name.
+/// The specs of the modules that are not built in, by name.
 static KNOWN: Mutex<BTreeMap<String, &'static Spec>> = Mutex::new(BTreeMap::new());
 
-/// The module `name`, which is not built in. Whether there is one is found out when it is used.
+/// Returns the spec of the module `name`, which is not built in. The module is located only when it
+/// is used.
 pub fn foreign(name: &str) -> &'static Spec {
     let mut known = KNOWN.lock();
     if let Some(spec) = known.get(name) {
         return spec;
     }
-    // Kept for good: there are as many as playbooks name.
+    // Leak the spec: their number is bounded by the modules that playbooks name.
     let name: &'static str = Box::leak(name.to_owned().into_boxed_str());
     let spec = Spec { any_key: true, conclude, ..plain(name, &[], &[], nothing_to_see, plan) };
     let spec: &'static Spec = Box::leak(Box::new(spec));
@@ -88,20 +91,21 @@ pub fn foreign(name: &str) -> &'static Spec {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let Some(module) = &input.python else {
         return Err(PlanError::failed(
-            "the module is not built in, and there is no Python one of it",
+            "the module is not built in, and no Python module of that name was found",
         ));
     };
     let mut plan = ModulePlan::default();
     if !module.is_python() {
         if input.check {
-            plan.skipped = Some("it cannot tell what it would change".to_owned());
+            plan.skipped = Some("the module cannot predict its changes in check mode".to_owned());
             return Ok(plan);
         }
-        plan.change(Change::Run(with_file(input, module)), "what it does is not known before");
+        plan.change(Change::Run(with_file(input, module)), "the module's changes are not known in advance");
         return Ok(plan);
     }
     if input.check {
-        // A module that knows check mode only looks then; others say that they are skipped.
+        // In check mode, a module that supports it only reads. Other modules report that they were
+        // skipped.
         let archives: Vec<String> =
             module.archives.iter().map(|archive| STANDARD.encode(&archive.bytes)).collect();
         let read = Read::Command(process(input, module, &[], &archives));
@@ -110,9 +114,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         understand(&mut result, output);
         plan.changed = result.get("changed").and_then(Json::as_bool);
         plan.failed = (result.get("failed") == Some(&Json::Bool(true)))
-            .then(|| result.get("msg").and_then(Json::as_str).unwrap_or("it failed").to_owned());
+            .then(|| result.get("msg").and_then(Json::as_str).unwrap_or("the module failed").to_owned());
         plan.skipped = (result.get("skipped") == Some(&Json::Bool(true)))
-            .then(|| "it does not know check mode".to_owned());
+            .then(|| "the module does not support check mode".to_owned());
         if let Some(Json::Object(facts)) = result.get("ansible_facts") {
             plan.facts.clone_from(facts);
         }
@@ -151,12 +155,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         });
     }
     let run = process(input, module, &places, &[]);
-    plan.change(Change::Run(run), "what it does is not known before");
+    plan.change(Change::Run(run), "the module's changes are not known in advance");
     Ok(plan)
 }
 
 impl PythonModule {
-    /// Whether it is written for `AnsibleModule`, and no program of another kind.
+    /// Returns whether the module is written for `AnsibleModule`, as opposed to another kind of
+    /// program.
     fn is_python(&self) -> bool {
         let source = String::from_utf8_lossy(&self.source);
         let first = source.lines().next().unwrap_or_default();
@@ -164,7 +169,7 @@ impl PythonModule {
     }
 }
 
-/// The process that runs `module`, which finds what it imports in `paths` or in `archives`.
+/// Builds the command that runs `module`, with its imports in `paths` or `archives`.
 fn process(
     input: &Input,
     module: &PythonModule,
@@ -212,8 +217,8 @@ fn process(
     }
 }
 
-/// The process of a module in another language: it gets a file with its arguments, as JSON if it says
-/// `WANT_JSON`, else as words.
+/// Builds the command for a module in another language. The module receives a file with its
+/// arguments: JSON if its source contains `WANT_JSON`, otherwise `key=value` pairs.
 fn with_file(input: &Input, module: &PythonModule) -> CommandSpec {
     let wants_json = module.source.windows(9).any(|window| window == b"WANT_JSON");
     let args = if wants_json {
@@ -241,7 +246,7 @@ fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
     }
 }
 
-/// A module's result: the JSON object at the end of what it printed.
+/// Parses a module's result, the JSON object at the end of its output.
 fn understand(result: &mut Map<String, Json>, output: &Output) {
     let said = text(&output.stdout);
     let starts = said
@@ -256,9 +261,10 @@ fn understand(result: &mut Map<String, Json>, output: &Output) {
         let last = errors.lines().last().unwrap_or_default();
         let why = match output.status {
             127 if last == "no Python on the host" => {
-                "the module is in Python, and the host has none: install python3 there".to_owned()
+                "the module requires Python, which the host does not have: install \
+                     python3 on the host".to_owned()
             }
-            _ => format!("the module ended without a result: {last}"),
+            _ => format!("the module exited without a result: {last}"),
         };
         result.insert("msg".to_owned(), why.into());
         result.insert("module_stdout".to_owned(), said.into());

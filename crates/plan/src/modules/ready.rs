@@ -1,4 +1,4 @@
-//! `ready`: until the host's node says it is ready to serve.
+//! The `ready` module: waits until the host's node reports that it is ready to serve.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -19,7 +19,7 @@ struct Args {
     data_dir: String,
     supervisor: String,
     timeout: Option<u64>,
-    /// The node is K3s's; the run fills it in.
+    /// The K3s node, if the host runs K3s. The runner sets this field.
     k3s: Option<K3sNode>,
 }
 
@@ -32,7 +32,8 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     }
 }
 
-/// One look; with `timeout_ms` it waits on the host itself, which costs one round trip in all.
+/// Returns the readiness read. With `timeout_ms` the wait happens on the host, which takes a single
+/// round trip.
 fn look(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_ms: u64) -> Read {
     if let Some(node) = k3s {
         return Read::K3sReady { node: node.clone(), timeout_ms };

@@ -1,4 +1,4 @@
-//! `reboot`: the machine starts anew, and is waited for.
+//! The `reboot` module: reboots the host and waits for it to come back.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -8,10 +8,10 @@ use super::tools::{ask, run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
 use crate::protocol::{Observed, Read};
 
-/// The name that the kernel gives each boot (random(4)).
+/// The file with the kernel's unique boot ID (random(4)).
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Goes on when this answer has arrived and the connection is gone.
+/// Runs the reboot command in the background, so that it outlives the response and the connection.
 const SCRIPT: &str = r#"nohup /bin/sh -c "sleep $0; $1" >/dev/null 2>&1 </dev/null &"#;
 
 pub(super) static REBOOT: Spec = plain(
@@ -55,17 +55,17 @@ fn observe(_: &Map<String, Json>) -> Vec<Read> {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if input.is_here {
-        return Err(PlanError::failed("that would reboot the machine that this runs on"));
+        return Err(PlanError::failed("refusing to reboot the control node"));
     }
     let boot = match world.get(&file_read(BOOT))? {
         Observed::File(Some(boot)) => text(boot),
-        Observed::File(None) => return Err(PlanError::failed(format!("{BOOT} is not there"))),
+        Observed::File(None) => return Err(PlanError::failed(format!("{BOOT} does not exist"))),
         other => return Err(odd(other)),
     };
     let delay = args.pre_reboot_delay.max(1).to_string();
     let command = args.reboot_command.as_deref().unwrap_or("shutdown -r now");
     let mut plan = ModulePlan::default();
-    plan.change(run(&["/bin/sh", "-c", SCRIPT, &delay, command]), "it is asked for");
+    plan.change(run(&["/bin/sh", "-c", SCRIPT, &delay, command]), "a reboot was requested");
     plan.say("rebooted", true);
     plan.say("elapsed", 0);
     let timeout_ms = args.reboot_timeout.unwrap_or(600) * 1000;
@@ -74,7 +74,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         delay_ms: args.post_reboot_delay * 1000,
         through_cuts: true,
         ..Wait::new(
-            format!("`{test}` to end well"),
+            format!("`{test}` to succeed"),
             ask(&["/bin/sh", "-c", test]),
             Until::Succeeds,
             timeout_ms,
@@ -82,7 +82,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         )
     };
     let up = Wait::new(
-        "the machine to be up again",
+        "the host to come back up",
         file_read(BOOT),
         Until::Rebooted { boot },
         timeout_ms,

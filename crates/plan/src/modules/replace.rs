@@ -1,4 +1,4 @@
-//! `replace`: all matches of a pattern in a text.
+//! The `replace` module: replaces all matches of a pattern in a file.
 
 use serde::Deserialize;
 
@@ -33,7 +33,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let file: Edited = input.decode()?;
     let encoding = args.encoding.as_deref().unwrap_or("utf-8").to_lowercase();
     if !["utf-8", "utf8", "ascii", "latin-1", "iso-8859-1"].contains(&encoding.as_str()) {
-        let why = format!("the encoding {encoding} is not known here; utf-8 and latin-1 are");
+        let why = format!("the encoding {encoding} is not supported; use utf-8 or latin-1");
         return Err(PlanError::failed(why));
     }
     let text = Text::open(world, &world.place(input, &file.path)?)?;
@@ -62,7 +62,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// Where the part of `text` begins and ends that is between `after` and `before`.
+/// Returns the range of `text` between `after` and `before`.
 fn section(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
     let pattern = match (&args.after, &args.before) {
         (None, None) => return Ok(Some((0, text.len()))),

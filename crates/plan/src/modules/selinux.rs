@@ -1,4 +1,4 @@
-//! `selinux` and `seboolean`: how strict SELinux is, and its switches.
+//! The `selinux` and `seboolean` modules: set the SELinux mode and booleans.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -8,7 +8,7 @@ use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
 use crate::protocol::{Observed, Read};
 
-/// `1` while it enforces; not there where the kernel has no SELinux on.
+/// The file that contains `1` in enforcing mode. It does not exist if SELinux is disabled.
 const ENFORCES: &str = "/sys/fs/selinux/enforce";
 
 pub(super) static SELINUX: Spec = plain(
@@ -62,7 +62,7 @@ fn selinux(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let path = args.configfile.as_deref().unwrap_or("/etc/selinux/config");
     let file = Text::open(world, path)?;
     let Some(before) = file.content.clone() else {
-        return Err(PlanError::failed(format!("{path} is not there: the host has no SELinux")));
+        return Err(PlanError::failed(format!("{path} does not exist: SELinux is not installed on the host")));
     };
     let mut after = with(&before, "SELINUX", args.state.word());
     if let Some(policy) = &args.policy {
@@ -77,7 +77,7 @@ fn selinux(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     } else {
         file.become_text(input, world, &Edited::at(path), after)?
     };
-    // Between on and off only a start of the machine leads.
+    // Enabling or disabling SELinux requires a reboot.
     let mut reboot = now.is_some() == (args.state == State::Disabled);
     match (now, args.state) {
         (Some(false), State::Enforcing) => {
@@ -96,7 +96,7 @@ fn selinux(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// `text` with `name=value` in the place of what is set there.
+/// Returns `text` with the setting `name` set to `value`.
 fn with(text: &str, name: &str, value: &str) -> String {
     let mut lines = lines(text);
     close(&mut lines);
@@ -129,13 +129,13 @@ fn seboolean(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         if args.ignore_selinux_state {
             return Ok(plan);
         }
-        let why = format!("SELinux is off on the host, or has no switch {}", args.name);
+        let why = format!("SELinux is disabled on the host, or has no boolean {}", args.name);
         return Err(PlanError::Failed(why));
     };
     let now = said.trim_end().ends_with("on");
     let mut is = now == args.state;
     if args.persistent && is {
-        // `name (on , off) …`: now, and after the next start.
+        // `name (on , off) …` shows the current and the persistent value.
         let listed = world.said(&["semanage", "boolean", "--list", "--noheading"])?;
         let line = listed
             .as_deref()

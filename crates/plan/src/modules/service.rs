@@ -1,4 +1,4 @@
-//! `service`, `systemd` and `systemd_service`: state of a service.
+//! The `service`, `systemd` and `systemd_service` modules: manage the state of a service.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
@@ -8,8 +8,8 @@ use super::tools::{ask, run, text as text_of};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
 use crate::protocol::{Change, Read, ServiceAction, ServiceFacts};
 
-/// How long a start may take, in seconds, when `timeout` is not given. Joining a cluster with much
-/// data takes minutes.
+/// The default `timeout` for starting a service, in seconds. Joining a cluster with a lot of data
+/// takes minutes.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 
 const KEYS: &[&str] = &[
@@ -82,10 +82,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         return of_a_user(world, &args);
     }
     if args.daemon_reload {
-        plan.change(Change::ReloadUnits, "the service manager is told to read its units again");
+        plan.change(Change::ReloadUnits, "a daemon reload was requested");
     }
     if args.daemon_reexec {
-        let reason = "the service manager is told to start itself anew";
+        let reason = "a daemon re-execution was requested";
         plan.change(run(&["systemctl", "daemon-reexec"]), reason);
     }
     let Some(name) = args.name.as_deref().map(unit) else { return Ok(plan) };
@@ -105,7 +105,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     let stopping = args.state == Some(State::Stopped);
     if !facts.exists && asks {
-        // For this program's own playbooks what is not there is stopped.
+        // In the built-in playbooks, a missing service counts as stopped.
         if stopping && !input.ones_own && args.enabled.is_none_or(|enabled| !enabled) {
             return Ok(plan);
         }
@@ -136,11 +136,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             act(ServiceAction::Start, format!("{name} is not running"));
         }
         Some(State::Stopped) if running => act(ServiceAction::Stop, format!("{name} is running")),
-        Some(State::Restarted) => act(ServiceAction::Restart, "a restart is asked for".to_owned()),
-        Some(State::Reloaded) => act(ServiceAction::Reload, "a reload is asked for".to_owned()),
+        Some(State::Restarted) => act(ServiceAction::Restart, "a restart was requested".to_owned()),
+        Some(State::Reloaded) => act(ServiceAction::Reload, "a reload was requested".to_owned()),
         Some(State::Started | State::Stopped) | None => {}
     }
-    // Enabling ends with a reload of its own.
+    // Enabling a service already reloads the units.
     if let [Change::ReloadUnits, Change::Service { action: ServiceAction::Enable, .. }, ..] =
         plan.changes.as_slice()
     {
@@ -149,7 +149,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// The service's state in systemd's words.
+/// Returns the service's state as systemd properties.
 fn status(facts: &ServiceFacts) -> Json {
     let active = match () {
         () if facts.active => "active",
@@ -165,13 +165,13 @@ fn status(facts: &ServiceFacts) -> Json {
     })
 }
 
-/// A service of a user's own, or of all users: `systemctl --user` and `--global`.
+/// Plans a user service, for one user or all users: `systemctl --user` and `--global`.
 fn of_a_user(world: &World, args: &Args) -> Result<ModulePlan, PlanError> {
     let scope = format!("--{}", args.scope.as_deref().unwrap_or("user"));
     let mut plan = ModulePlan::default();
     if args.daemon_reload {
         let reload = run(&["systemctl", &scope, "daemon-reload"]);
-        plan.change(reload, "the service manager is told to read its units again");
+        plan.change(reload, "a daemon reload was requested");
     }
     let Some(name) = args.name.as_deref() else { return Ok(plan) };
     let says = |verb: &str, word: &str| -> Result<bool, PlanError> {

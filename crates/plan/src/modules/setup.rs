@@ -1,4 +1,4 @@
-//! `setup`, `gather_facts` and `ping`: what a host is.
+//! The `setup`, `gather_facts` and `ping` modules: gather facts and test the connection.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -34,7 +34,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         patterns.push(pattern.map_err(PlanError::Failed)?);
     }
     if !patterns.is_empty() {
-        // Names count with and without what they begin with.
+        // A filter matches names with or without the `ansible_` prefix.
         let fits = |name: &str| patterns.iter().any(|pattern| pattern.matches(name) == Ok(true));
         facts.retain(|name, _| fits(name) || name.strip_prefix("ansible_").is_some_and(fits));
     }

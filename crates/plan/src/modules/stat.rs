@@ -1,4 +1,4 @@
-//! `stat` and `slurp`: what is at a path.
+//! The `stat` and `slurp` modules: read a path's metadata or content.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -91,7 +91,7 @@ fn stat(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// What is at `path`, in the words of Ansible's `stat` and `find`.
+/// Returns the metadata of `path` in the format of Ansible's `stat` and `find`.
 pub(super) fn described(path: &str, facts: &PathFacts) -> Map<String, Json> {
     let inode = &facts.inode;
     // Type bits of inode(7).
@@ -99,7 +99,7 @@ pub(super) fn described(path: &str, facts: &PathFacts) -> Map<String, Json> {
     let may = |bit: u32| facts.mode & bit != 0;
     let seconds = |ns: i64| {
         let (seconds, rest) = (ns.div_euclid(1_000_000_000), ns.rem_euclid(1_000_000_000));
-        // As Python has it: a number with a point, good to some hundred nanoseconds.
+        // As in Python, a float with a precision of a few hundred nanoseconds.
         format!("{seconds}.{rest:09}").parse::<f64>().unwrap_or_default()
     };
     let value = json!({

@@ -1,4 +1,4 @@
-//! `synchronize`: a directory of the host like one of the control machine, as rsync would make it.
+//! The `synchronize` module: mirrors a directory between the control node and the host, like rsync.
 
 use std::path::Path;
 
@@ -69,7 +69,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let excluded = excluded(&args.rsync_opts)?;
     let is_out = |path: &str| excluded.iter().any(|each| each.matches(path));
-    // With a slash at its end what is in it is meant, without one itself.
+    // A trailing slash selects the directory's contents instead of the directory itself.
     let name = if args.src.ends_with('/') { "" } else { file_name(&args.src) };
     if args.mode == Some(Direction::Pull) {
         return pull(input, world, &args, name, &is_out);
@@ -77,7 +77,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let dest = world.place(input, &args.dest)?;
     let Some(local) = &input.tree else {
         return Err(PlanError::failed(format!(
-            "{} is no directory of the control machine",
+            "{} is not a directory on the control node",
             args.src
         )));
     };
@@ -85,7 +85,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut source = Source::of(local, args.perms.unwrap_or(true));
     source.retain(|path| !is_out(path));
     let wanted = Tree { directory_mode: None, delete: args.delete };
-    // A mode here is the direction; files keep theirs.
+    // Here `mode` is the direction. Files keep their own permissions.
     let mut own = input.clone();
     for key in ["mode", "owner", "group"] {
         own.args.remove(key);
@@ -93,7 +93,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     tree::plan(&own, world, &wanted, &source, dest.trim_end_matches('/'), &is_out)
 }
 
-/// A file or directory of the host, on the control machine.
+/// Plans the copy of a file or directory from the host to the control node.
 fn pull(
     input: &Input,
     world: &World,
@@ -107,7 +107,7 @@ fn pull(
     let src = world.place(input, args.src.trim_end_matches('/'))?;
     let (root, found) = world.followed(&src, false)?;
     let Some(found) = found else {
-        return Err(PlanError::failed(format!("{src} is not there on the host")));
+        return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
     let dest = match (found.kind, args.dest.strip_suffix('/')) {
         (PathKind::Directory, _) | (_, Some(_)) => {
@@ -136,11 +136,12 @@ fn pull(
             (PathKind::Link, _, Some(target)) => FetchedKind::Link(target.clone()),
             _ => continue,
         };
-        // A set-ID program would run with the rights of the operator, who owns the copy.
+        // A setuid or setgid program would run with the privileges of the operator, who owns the
+        // copy.
         let allowed = if what == FetchedKind::Directory { 0o7777 } else { 0o777 };
         let mode = args.perms.unwrap_or(true).then_some(facts.mode & allowed);
         let to = format!("{dest}{below}");
-        // Links at `dest` itself are followed, so only the operator may put one there.
+        // A link at `dest` itself is followed, so only the operator may create one there.
         if matches!(what, FetchedKind::Link(_)) && Path::new(&to) == Path::new(mirror_root) {
             return Err(outside());
         }
@@ -151,7 +152,8 @@ fn pull(
 
 /// A pattern of `--exclude`.
 struct Excluded {
-    /// It has a slash: it begins at the top. Without one it is a name anywhere on the way.
+    /// Whether the pattern contains a slash, which anchors it at the root. Otherwise it matches any
+    /// path component.
     whole: bool,
     pattern: Pattern,
 }
@@ -166,7 +168,7 @@ impl Excluded {
     }
 }
 
-/// What options of rsync leave out; there are no others.
+/// Parses the `--exclude` options of rsync. No other options are supported.
 fn excluded(options: &[String]) -> Result<Vec<Excluded>, PlanError> {
     let mut excluded = Vec::new();
     let mut options = options.iter();
@@ -175,7 +177,7 @@ fn excluded(options: &[String]) -> Result<Vec<Excluded>, PlanError> {
             Some(("--exclude", value)) => value.to_owned(),
             None if option == "--exclude" => options.next().cloned().unwrap_or_default(),
             _ => {
-                let why = format!("`{option}` of rsync is not supported; --exclude is");
+                let why = format!("the rsync option `{option}` is not supported; only --exclude is");
                 return Err(PlanError::failed(why));
             }
         };

@@ -1,4 +1,4 @@
-//! `sysctl`: a parameter of the kernel, now and after the next start.
+//! The `sysctl` module: sets a kernel parameter, now and at boot.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -9,7 +9,7 @@ use super::tools::{run, text as plain_text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::protocol::{Observed, Read};
 
-/// The file that is read at each start when no other is named.
+/// The default file of parameters that are applied at boot.
 const FILE: &str = "/etc/sysctl.conf";
 
 pub(super) static SYSCTL: Spec = plain(
@@ -45,8 +45,8 @@ struct Args {
     sysctl_file: Option<String>,
 }
 
-/// Where the kernel has the parameter: dots are slashes, and the other way round where a name has dots
-/// of its own (sysctl(8)).
+/// Returns the `/proc/sys` path of a parameter. Dots become slashes, and slashes become dots for
+/// components that contain dots (sysctl(8)).
 fn proc_path(name: &str) -> String {
     let first = name.find(['.', '/']).and_then(|at| name.get(at..=at));
     let name = match first {
@@ -83,7 +83,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let text = Text::open(world, &file)?;
     let before = text.content.clone().unwrap_or_default();
     let after = with(&before, name, (!absent).then_some(&*value));
-    // The kernel's view is the truth; the file only says what it will be.
+    // The kernel has the actual value. The file holds only the value for the next boot.
     let now = match world.get(&file_read(&proc_path(name)))? {
         Observed::File(now) => now.as_ref().map(|now| plain_text(now)),
         other => return Err(odd(other)),
@@ -99,31 +99,31 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if args.sysctl_set && !absent && !is_set {
         let pair = format!("{name}={value}");
         let argv: Vec<&str> = ["sysctl"].into_iter().chain(ignore).chain(["-w", &pair]).collect();
-        plan.change(run(&argv), format!("{name} is {}", now.as_deref().unwrap_or("not known")));
+        plan.change(run(&argv), format!("{name} is {}", now.as_deref().unwrap_or("unknown")));
     }
     let changed = !plan.changes.is_empty();
     if reload && (changed || (!absent && !is_set)) {
         let argv: Vec<&str> = ["sysctl"].into_iter().chain(ignore).chain(["-p", &file]).collect();
-        plan.change(run(&argv), format!("{name} is {}", now.as_deref().unwrap_or("not known")));
+        plan.change(run(&argv), format!("{name} is {}", now.as_deref().unwrap_or("unknown")));
     }
     Ok(plan)
 }
 
-/// Name and value of a line that sets a parameter.
+/// Parses the name and value of a line that sets a parameter.
 fn pair(line: &str) -> Option<(&str, &str)> {
     let line = line.trim();
     let (name, value) = line.split_once('=').filter(|_| !line.starts_with(['#', ';']))?;
     Some((name.trim(), value.trim()))
 }
 
-/// What the file sets the parameter to in the end.
+/// Returns the last value that the file sets for the parameter.
 fn is_written(text: &str, name: &str) -> Option<String> {
     let mut values = text.lines().rev().filter_map(pair).filter(|(known, _)| *known == name);
     values.next().map(|(_, value)| value.to_owned())
 }
 
-/// `text` with the parameter once, or not at all. As with Ansible every other parameter stands once, too,
-/// and without blanks around its `=`.
+/// Returns `text` with the parameter set once, or removed. As in Ansible, other parameters are also
+/// deduplicated and lose the spaces around `=`.
 fn with(text: &str, name: &str, value: Option<&str>) -> String {
     let mut seen: Vec<&str> = Vec::new();
     let mut out = String::new();

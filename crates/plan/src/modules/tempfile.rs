@@ -1,4 +1,4 @@
-//! `tempfile`: a new file or directory with a name that nothing else has.
+//! The `tempfile` module: creates a file or directory with a unique name.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -39,7 +39,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         format!("{}/{template}", path.as_deref().unwrap_or("/tmp").trim_end_matches('/'));
     argv.push(&template);
     let mut plan = ModulePlan::default();
-    plan.change(run(&argv), "a new name is always made");
+    plan.change(run(&argv), "a new temporary path is always created");
     plan.say("state", if is_directory { "directory" } else { "file" });
     plan.say("mode", if is_directory { "0700" } else { "0600" });
     Ok(plan)

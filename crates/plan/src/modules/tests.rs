@@ -12,7 +12,8 @@ pub(super) fn input(args: Json) -> Input {
     Input { args, diff: true, ..Input::default() }
 }
 
-/// Plans `name`, answering each missing read by `answer`; gives the plan and the changes as text.
+/// Plans the module `name`, resolving each missing read with `answer`. Returns the plan or the
+/// failure message.
 pub(super) fn plan_with(
     name: &str,
     input: &Input,
@@ -51,7 +52,7 @@ pub(super) fn file_facts(sha256: &str, mode: u32) -> PathFacts {
     }
 }
 
-/// What module `name` makes of a file with `text`.
+/// Returns the content of a file with `text` after the module `name` has edited it.
 pub(super) fn edited(name: &str, mut args: Json, text: &str) -> Result<String, String> {
     args["path"] = "/etc/x".into();
     let plan = plan_with(name, &input(args), |read| match read {
@@ -101,7 +102,7 @@ fn a_file_is_written_only_when_its_hash_differs() {
     assert!(matches!(other.changes[..], [Change::PutFile { mode: 0o644, .. }]));
     assert!(other.diffs[0].unified().contains("-abd"), "{}", other.diffs[0].unified());
     let absent = plan_with("copy", &args, answer(None)).unwrap();
-    assert_eq!(absent.reasons, ["/etc/x is not there"]);
+    assert_eq!(absent.reasons, ["/etc/x does not exist"]);
     assert!(absent.diffs[0].unified().contains("+abc"));
 }
 
@@ -118,7 +119,7 @@ fn a_secret_is_neither_shown_nor_put_where_others_can_read_it() {
     let shown = format!("{:?} {:?} {}", plan.changes, plan.diffs, plan.diffs[0].unified());
     assert!(!shown.contains("hunter2") && shown.contains("********"), "{shown}");
     args.args.insert("mode".to_owned(), "0644".into());
-    assert!(plan_with("copy", &args, answer).unwrap_err().contains("open to everybody"));
+    assert!(plan_with("copy", &args, answer).unwrap_err().contains("accessible to all users"));
 }
 
 #[test]
@@ -325,7 +326,7 @@ fn a_token_is_given_to_k3s_only_when_the_cluster_has_another() {
     assert!(!format!("{plan:?}").contains("\"new\""), "{plan:?}");
     let refused = |input: &Input| plan_with("token", input, cluster_has).unwrap_err();
     assert!(refused(&server("abcdef.0123456789abcdef")).contains("bootstrap"));
-    assert!(refused(&with("new", Role::Agent)).contains("server of K3s"));
+    assert!(refused(&with("new", Role::Agent)).contains("K3s server"));
     let embedded = input(json!({ "value": "new", "data_dir": "/d", "supervisor": "a:1" }));
-    assert!(refused(&embedded).contains("server of K3s"));
+    assert!(refused(&embedded).contains("K3s server"));
 }

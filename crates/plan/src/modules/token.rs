@@ -1,4 +1,4 @@
-//! `token`: a K3s cluster's token is this one.
+//! The `token` module: sets the token of a K3s cluster.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -20,7 +20,7 @@ struct Args {
     value: Secret,
     data_dir: String,
     supervisor: String,
-    /// The node is K3s's; the run fills it in.
+    /// The K3s node, if the host runs K3s. The runner sets this field.
     k3s: Option<K3sNode>,
 }
 
@@ -37,9 +37,9 @@ fn look(data_dir: &str) -> Read {
 fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if !args.k3s.is_some_and(|node| node.is_server) {
-        return Err(PlanError::failed("only a server of K3s takes a token so"));
+        return Err(PlanError::failed("`token` must run on a K3s server"));
     }
-    let wrong = |why: &str| PlanError::failed(format!("the new token: {why}"));
+    let wrong = |why: &str| PlanError::failed(format!("invalid new token: {why}"));
     let token = Token::parse(args.value.expose()).map_err(|error| wrong(&error.to_string()))?;
     check_new(&token).map_err(wrong)?;
     let mut plan = ModulePlan::default();
@@ -51,7 +51,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                 supervisor: args.supervisor,
                 token: SecretText(token.password),
             },
-            "the cluster's token is another one",
+            "the cluster has a different token",
         ),
         other => return Err(odd(other)),
     }

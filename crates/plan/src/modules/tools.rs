@@ -1,14 +1,14 @@
-//! Programs of the host that a module asks, or lets work.
+//! Helpers for the commands that modules run on a host, as queries or as changes.
 
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, PlanError, World};
 use crate::protocol::{Change, CommandSpec, Done, Output, Read};
 
-/// How long a question may take, in milliseconds.
+/// The timeout of a query, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;
 
-/// How long work may take, in milliseconds: packages come over slow lines.
+/// The timeout of a change, in milliseconds. Package downloads can be slow.
 const WORK_TIMEOUT_MS: u64 = 3_600_000;
 
 fn command(argv: &[&str], timeout_ms: u64) -> CommandSpec {
@@ -20,29 +20,30 @@ fn command(argv: &[&str], timeout_ms: u64) -> CommandSpec {
     }
 }
 
-/// A question: a program that changes nothing.
+/// Returns a read that runs a command without side effects.
 pub(super) fn ask(argv: &[&str]) -> Read {
     Read::Command(command(argv, ASK_TIMEOUT_MS))
 }
 
-/// Work: any end but status 0 is an error, and what would follow is not done.
+/// Returns a command that changes the host. A non-zero exit status is an error and skips the
+/// remaining changes.
 pub(super) fn work(argv: &[&str]) -> CommandSpec {
     CommandSpec { strict: true, ..command(argv, WORK_TIMEOUT_MS) }
 }
 
-/// [`work`] as a change.
+/// Wraps [`work`] in a change.
 pub(super) fn run(argv: &[&str]) -> Change {
     Change::Run(work(argv))
 }
 
 impl World {
-    /// What a question's answer is, if it ended well.
+    /// Returns the stdout of a query command, or `None` if the command failed.
     pub(super) fn said(&self, argv: &[&str]) -> Result<Option<String>, PlanError> {
         let output = self.output(&ask(argv))?;
         Ok((output.status == 0).then(|| text(&output.stdout)))
     }
 
-    /// The line of `key` in a database of accounts and the like, by its fields.
+    /// Returns the fields of the entry for `key` in a `getent` database.
     pub(super) fn entry(
         &self,
         database: &str,
@@ -54,12 +55,12 @@ impl World {
     }
 }
 
-/// Bytes as text, without line breaks at the end.
+/// Converts bytes to a string without trailing whitespace.
 pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim_end().to_owned()
 }
 
-/// The outputs among `done`.
+/// Returns the command outputs in `done`.
 pub(super) fn outputs(done: &[Done]) -> impl DoubleEndedIterator<Item = &Output> {
     done.iter().filter_map(|done| match done {
         Done::Output(output) => Some(output),
@@ -67,8 +68,8 @@ pub(super) fn outputs(done: &[Done]) -> impl DoubleEndedIterator<Item = &Output>
     })
 }
 
-/// For programs that say themselves whether they changed something: their last line is `changed` or
-/// `unchanged`, and no part of what they printed.
+/// Builds the result for scripts that report their own status. Their last line is `changed` or
+/// `unchanged` and is removed from the output.
 pub(super) fn judged(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
     let Some(output) = outputs(done).next_back() else { return };
     let said = text(&output.stdout);

@@ -1,4 +1,4 @@
-//! A directory with all below it, as another shall be.
+//! Plans the changes that make a directory tree match a source tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +10,21 @@ use super::mode::Mode;
 use super::types::{Input, LocalContent, LocalTree, ModulePlan, PlanError, World, odd};
 use crate::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read};
 
-/// Deepest directory that is looked at.
+/// The maximum directory depth that is read.
 pub(super) const DEPTH_MAX: u32 = 64;
 
-/// How a tree is made.
+/// Options for copying a tree.
 #[derive(Default)]
 pub(super) struct Tree {
-    /// Mode of directories that are made; theirs, else 0755.
+    /// The mode of created directories. Defaults to the source's mode, then 0755.
     pub(super) directory_mode: Option<Mode>,
-    /// What else is there goes.
+    /// Whether to delete paths that are not in the source.
     pub(super) delete: bool,
 }
 
-/// What is to be where another tree is.
+/// The tree to copy.
 pub(super) struct Source {
-    /// Relative paths of directories, parents first, with their modes where they count.
+    /// The relative directory paths, parents first, with the modes to preserve.
     directories: Vec<(String, Option<u32>)>,
     files: Vec<File>,
     links: Vec<(String, String)>,
@@ -33,15 +33,15 @@ pub(super) struct Source {
 struct File {
     path: String,
     mode: u32,
-    /// The mode counts also when none is asked for.
+    /// Whether to preserve the source's mode when no mode is specified.
     keeps_mode: bool,
     sha256: String,
     content: FileContent,
 }
 
 impl Source {
-    /// A tree of the control machine; with `keeps_mode` what is in it gets the permission bits it has
-    /// there.
+    /// Creates a source from a tree on the control node. With `keeps_mode`, its permission bits are
+    /// preserved.
     pub(super) fn of(tree: &LocalTree, keeps_mode: bool) -> Self {
         let file = |file: &super::types::TreeFile| {
             let (sha256, content) = match &file.content {
@@ -63,14 +63,14 @@ impl Source {
         }
     }
 
-    /// Leaves out what `keeps` does not want.
+    /// Retains only the paths for which `keeps` returns true.
     pub(super) fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
         self.directories.retain(|(path, _)| keeps(path));
         self.files.retain(|file| keeps(&file.path));
         self.links.retain(|(path, _)| keeps(path));
     }
 
-    /// The tree at `root` of the host itself.
+    /// Creates a source from the tree at `root` on the host.
     pub(super) fn on_host(world: &World, root: &str) -> Result<Self, PlanError> {
         let mut source = Self { directories: Vec::new(), files: Vec::new(), links: Vec::new() };
         for (path, facts) in world.tree(root, true)? {
@@ -97,7 +97,7 @@ impl Source {
 }
 
 impl World {
-    /// What is at `root` and below it; nothing when that is not there.
+    /// Returns `root` and everything below it, or nothing if it does not exist.
     pub(super) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
         let read = Read::Tree { path: root.to_owned(), depth: DEPTH_MAX, follow: false, hash };
         match self.get(&read)? {
@@ -107,7 +107,8 @@ impl World {
     }
 }
 
-/// The plan that makes `dest` like `source`. What `spared` names is never removed.
+/// Plans the changes that make `dest` match `source`. Paths that `spared` selects are never
+/// removed.
 pub(super) fn plan(
     input: &Input,
     world: &World,
@@ -134,7 +135,7 @@ pub(super) fn plan(
                 owners.correct(&mut plan, &path, facts);
             }
             Some(_) => {
-                return Err(PlanError::failed(format!("{path} is there and no directory")));
+                return Err(PlanError::failed(format!("{path} exists and is not a directory")));
             }
             None => {
                 let mode = args.directory_mode.as_ref().map(|mode| mode.fresh(true)).or(*mode);
@@ -144,7 +145,7 @@ pub(super) fn plan(
                     owner: owners.owner(),
                     group: owners.group(),
                 };
-                plan.change(make, format!("{path} is not there"));
+                plan.change(make, format!("{path} does not exist"));
             }
         }
     }
@@ -169,7 +170,7 @@ pub(super) fn plan(
         };
         let reason = match there {
             Some(_) => format!("the content of {path} differs"),
-            None => format!("{path} is not there"),
+            None => format!("{path} does not exist"),
         };
         let put = Change::PutFile {
             path,
@@ -196,7 +197,7 @@ pub(super) fn plan(
     Ok(plan)
 }
 
-/// Removes what is in `dest` and not in `source`; a directory with all in it.
+/// Removes the paths in `dest` that are not in `source`. Directories are removed recursively.
 fn remove<'a>(
     plan: &mut ModulePlan,
     source: &Source,
@@ -220,7 +221,7 @@ fn remove<'a>(
             |gone: &&str| path.strip_prefix(*gone).is_some_and(|rest| rest.starts_with('/'));
         if !wanted.contains(name) && !spared(name) && !gone.iter().any(is_below) {
             gone.push(path);
-            plan.change(Change::Remove { path: path.to_owned() }, format!("{path} is not wanted"));
+            plan.change(Change::Remove { path: path.to_owned() }, format!("{path} is not in the source"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What modules take and give.
+//! The input and output types of modules.
 
 use std::collections::BTreeSet;
 
@@ -15,32 +15,32 @@ pub(super) use super::world::{odd, path_read};
 use crate::protocol::{Change, Done, Read};
 use crate::template::Trust;
 
-/// One module: an entry of the table.
+/// The definition of a module, an entry of the module table.
 #[derive(Debug)]
 pub struct Spec {
-    /// Its name.
+    /// The module name.
     pub name: &'static str,
-    /// Its arguments.
+    /// The names of the accepted arguments.
     pub keys: &'static [&'static str],
-    /// Arguments that must be there; `a|b` means one of them.
+    /// The required arguments. `a|b` requires one of the two.
     pub required: &'static [&'static str],
-    /// The argument that a plain text means.
+    /// The argument that a free-form string sets.
     pub free_form: Option<&'static str>,
-    /// Any key is an argument: `set_fact`.
+    /// Whether any key is accepted as an argument, as in `set_fact`.
     pub any_key: bool,
-    /// Arguments that are expressions: they come evaluated, not rendered.
+    /// The arguments that are expressions, which are evaluated instead of rendered.
     pub expressions: &'static [&'static str],
-    /// What to read, as far as the arguments are known. Reads that turn out not to be needed cost
-    /// little; one that is missing costs a round trip.
+    /// Returns the reads for the arguments known so far. An unnecessary read is cheap, while a
+    /// missing one costs a round trip.
     pub observe: fn(&Map<String, Json>) -> Vec<Read>,
-    /// The plan.
+    /// Computes the plan.
     pub plan: fn(&Input, &World) -> Result<ModulePlan, PlanError>,
-    /// What the answers to the changes add to the result: a command's output. `changed` and `failed` in
-    /// it have the last word.
+    /// Adds the outcome of the changes, such as a command's output, to the result. Any `changed`
+    /// and `failed` that it sets take precedence.
     pub conclude: fn(&Input, &mut Map<String, Json>, &[Done]),
 }
 
-/// For modules that need nothing of a field of [`Spec`].
+/// Returns a [`Spec`] with defaults for the optional fields.
 pub(super) const fn plain(
     name: &'static str,
     keys: &'static [&'static str],
@@ -67,62 +67,63 @@ pub(super) fn nothing_to_see(_: &Map<String, Json>) -> Vec<Read> {
     Vec::new()
 }
 
-/// Arguments of one use of a module on one host, templates rendered.
+/// The rendered arguments and context of one module invocation on one host.
 #[derive(Clone, Debug, Default)]
 pub struct Input {
     /// The arguments.
     pub args: Map<String, Json>,
-    /// Names of arguments with a secret in them.
+    /// The names of the arguments that contain a secret.
     pub secrets: BTreeSet<String>,
     /// Names of arguments whose values are trusted; any other may hold data from a host.
     pub trusted: BTreeSet<String>,
-    /// Content of the file that `src` names on the control machine, rendered if it is a template.
+    /// The content of the `src` file on the control node, rendered if it is a template.
     pub content: Option<Bytes>,
-    /// The file that `src` names on the control machine, when it is too long to be read whole.
+    /// The `src` file on the control node, if it is too large to load into memory.
     pub local: Option<LocalFile>,
-    /// Files below the directory that `src` names on the control machine.
+    /// The files in the `src` directory on the control node.
     pub tree: Option<LocalTree>,
-    /// The Python module that is to run, with what it needs.
+    /// The Python module to run, with its dependencies.
     pub python: Option<PythonModule>,
     /// The task's environment.
     pub environment: Vec<(String, String)>,
     /// The host's name in the inventory.
     pub host: String,
-    /// The host is the very machine that this runs on.
+    /// Whether the host is the control node.
     pub is_here: bool,
-    /// The user that the task becomes; `None` is who logs in.
+    /// The user that the task becomes, or `None` for the login user.
     pub user: Option<String>,
-    /// The playbook is the user's own: it may put a secret where others can read it.
+    /// Whether the playbook is user-supplied. Such a playbook may put a secret where others can
+    /// read it.
     pub ones_own: bool,
-    /// Nothing is changed, only told.
+    /// Whether this is check mode, which reports changes without making them.
     pub check: bool,
-    /// A diff is asked for.
+    /// Whether a diff is requested.
     pub diff: bool,
-    /// How much is asked to be told: the number of `-v`.
+    /// The verbosity level: the number of `-v` flags.
     pub verbosity: u8,
-    /// The Python that the inventory names for the host.
+    /// The Python interpreter that the inventory sets for the host.
     pub interpreter: Option<String>,
-    /// Permission bits of the file that `src` names on the control machine.
+    /// The permission bits of the `src` file on the control node.
     pub local_mode: Option<u32>,
 }
 
-/// A long file of the control machine.
+/// A large file on the control node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalFile {
-    /// Its absolute path.
+    /// The absolute path.
     pub path: String,
-    /// Its SHA-256, hex.
+    /// The SHA-256 hash, in hex.
     pub sha256: String,
-    /// Its length in bytes.
+    /// The size in bytes.
     pub size: u64,
 }
 
-/// A directory of the control machine, with all below it.
+/// A directory tree on the control node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalTree {
-    /// Paths of directories, relative to it, parents first, and their permission bits.
+    /// The relative directory paths, parents first, with their permission bits.
     pub directories: Vec<(String, u32)>,
-    /// Files.
+    /// The regular files.
     pub files: Vec<TreeFile>,
     /// Symbolic links: path and target.
     pub links: Vec<(String, String)>,
@@ -131,49 +132,49 @@ pub struct LocalTree {
 /// A file of a [`LocalTree`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeFile {
-    /// Its path, relative to the tree.
+    /// The path relative to the root of the tree.
     pub path: String,
-    /// Its permission bits.
+    /// The permission bits.
     pub mode: u32,
-    /// What it holds.
+    /// The content.
     pub content: LocalContent,
 }
 
-/// What a file of the control machine holds.
+/// The content of a file on the control node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalContent {
-    /// All of it.
+    /// The complete content, in memory.
     Short(Bytes),
-    /// Too long to be held for each host.
+    /// A file that is too large to hold in memory for each host.
     Long(LocalFile),
 }
 
-/// A module in Python, and what has to be on the host for it to run.
+/// A Python module and the dependencies that it needs on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PythonModule {
-    /// Its full name: `community.general.ufw`, `greet`.
+    /// The full name: `community.general.ufw`, `greet`.
     pub name: String,
     /// The package that its relative imports start from.
     pub package: String,
-    /// Its text.
+    /// The source code.
     pub source: Bytes,
-    /// Archives with what it imports.
+    /// The archives that contain its imports.
     pub archives: Vec<Archive>,
-    /// Version of the ansible-core that it comes with.
+    /// The version of ansible-core that provides it.
     pub version: String,
 }
 
-/// A zip archive with packages of Python.
+/// A zip archive of Python packages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
-    /// Its SHA-256, hex.
+    /// The SHA-256 hash, in hex.
     pub sha256: String,
     /// The archive.
     pub bytes: Bytes,
 }
 
 impl Input {
-    /// The arguments as a typed value.
+    /// Deserializes the arguments into a typed value.
     pub(super) fn decode<T: DeserializeOwned>(&self) -> Result<T, PlanError> {
         let value = Lenient(Json::Object(self.args.clone()));
         serde_path_to_error::deserialize(value).map_err(|error| {
@@ -190,18 +191,18 @@ impl Input {
         if self.trusted.contains(key) { Trust::Trusted } else { Trust::Untrusted }
     }
 
-    /// Whether the argument `key` has a secret in it.
+    /// Returns whether the argument `key` contains a secret.
     pub(super) fn is_secret(&self, key: &str) -> bool {
         self.secrets.contains(key)
     }
 }
 
-/// Why there is no plan.
+/// The reason that a module returned no plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlanError {
     /// These observations are missing.
     Missing(Vec<Read>),
-    /// The task fails: why.
+    /// The task fails with this message.
     Failed(String),
 }
 
@@ -211,55 +212,55 @@ impl PlanError {
     }
 }
 
-/// What a module would do on a host.
+/// The changes that a module would make on a host, and its result.
 #[derive(Clone, Debug, Default)]
 pub struct ModulePlan {
-    /// Changes in order; none when all is as it should be.
+    /// The changes in order. Empty if the host is already in the desired state.
     pub changes: Vec<Change>,
-    /// Which facts differ, one for each reason to change something.
+    /// The reasons for the changes, one per difference found.
     pub reasons: Vec<String>,
-    /// What changes in files.
+    /// The diffs of changed files.
     pub diffs: Vec<Diff>,
-    /// Waited for after the changes.
+    /// The condition to wait for after the changes.
     pub wait: Option<Wait>,
     /// The result for `register`, without `changed` and `failed`.
     pub result: Map<String, Json>,
-    /// Variables that the host has from now on.
+    /// The facts to set on the host.
     pub facts: Map<String, Json>,
-    /// It failed without touching anything: why.
+    /// The failure message, if the task failed without changing anything.
     pub failed: Option<String>,
-    /// It is not to be done: why.
+    /// The reason for skipping the task, if it is skipped.
     pub skipped: Option<String>,
-    /// Whether it counts as a change, whatever is made.
+    /// Overrides whether the task is reported as changed.
     pub changed: Option<bool>,
-    /// Files of the host that the control machine gets.
+    /// The files to copy from the host to the control node.
     pub fetched: Vec<Fetched>,
-    /// The directory that `fetched` is mirrored into. The host chooses the names below it, and may
-    /// have put links there: they are never followed.
+    /// The directory that `fetched` is mirrored into. The host chooses the names below it and may
+    /// have put links there, so links are never followed.
     pub mirror_root: Option<String>,
-    /// Its result is for who watches: `debug`.
+    /// Whether the result is displayed to the user, as for `debug`.
     pub speaks: bool,
 }
 
-/// Something of the host that the control machine gets.
+/// A file, directory or link to copy from the host to the control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fetched {
-    /// Its path on the host.
+    /// The path on the host.
     pub from: String,
-    /// The path it gets here.
+    /// The destination path on the control node.
     pub to: String,
-    /// Permission bits that it keeps.
+    /// The permission bits to preserve.
     pub mode: Option<u32>,
-    /// What it is.
+    /// The kind of entry.
     pub what: FetchedKind,
 }
 
-/// What a [`Fetched`] is.
+/// The kind of a [`Fetched`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum FetchedKind {
     /// A file with this SHA-256.
     File(String),
-    /// A directory, without what is in it.
+    /// A directory, without its contents.
     Directory,
     /// A symbolic link to this path.
     Link(String),
@@ -272,21 +273,21 @@ impl ModulePlan {
         self.reasons.push(reason.into());
     }
 
-    /// Takes in what `other` does.
+    /// Appends the changes, reasons and diffs of `other`.
     pub(super) fn take(&mut self, other: Self) {
         self.changes.extend(other.changes);
         self.reasons.extend(other.reasons);
         self.diffs.extend(other.diffs);
     }
 
-    /// Its command goes on as the job `id`.
+    /// Records in the result that the command continues as the background job `id`.
     pub fn say_started(&mut self, id: &str) {
         self.say("ansible_job_id", id);
         self.say("started", true);
         self.say("finished", false);
     }
 
-    /// Adds to the result.
+    /// Sets a field of the result.
     pub(super) fn say(&mut self, key: &str, value: impl Into<Json>) {
         self.result.insert(key.to_owned(), value.into());
     }

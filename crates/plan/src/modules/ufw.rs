@@ -1,4 +1,4 @@
-//! `ufw`: rules of the uncomplicated firewall.
+//! The `ufw` module: manages the rules of the Uncomplicated Firewall.
 
 use serde::Deserialize;
 
@@ -6,7 +6,7 @@ use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 use crate::protocol::Change;
 
-/// Runs ufw with its words, and says whether its state or its rules are others then.
+/// A script that runs ufw with its arguments and reports whether the state or the rules changed.
 const SCRIPT: &str = r#"
 look() {
   ufw status verbose
@@ -132,7 +132,7 @@ fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// A rule in ufw's long form (ufw(8)).
+/// Builds the arguments of a rule in ufw's full syntax (ufw(8)).
 fn rule_of(args: &Args, rule: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut say = |given: &[&str]| words.extend(given.iter().map(ToString::to_string));

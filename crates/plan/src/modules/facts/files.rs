@@ -1,4 +1,4 @@
-//! Facts that short files of a host tell: firmware, disks, memory, host keys.
+//! Facts derived from small files on the host: firmware, disks, memory and host keys.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -10,7 +10,7 @@ use crate::protocol::Facts;
 
 type Files = BTreeMap<String, String>;
 
-/// What the firmware says; its file has the fact's name.
+/// The firmware facts, each read from a DMI file of the same name.
 const FIRMWARE: [&str; 17] = [
     "bios_date",
     "bios_vendor",
@@ -57,7 +57,8 @@ pub(super) fn facts(facts: &Facts) -> Map<String, Json> {
     all
 }
 
-/// `addresses` and those of IPv6 that hold on a link alone: playbooks tell by them that IPv6 is on.
+/// Returns `addresses` plus the IPv6 link-local addresses, which playbooks use to detect that IPv6
+/// is enabled.
 pub(super) fn with_link_local(facts: &Facts, addresses: &[&str]) -> Vec<String> {
     let lines = text(&facts.machine.files, "/proc/net/if_inet6").lines();
     let all = lines.filter_map(|line| u128::from_str_radix(line.get(..32)?, 16).ok());
@@ -69,7 +70,7 @@ fn text<'a>(files: &'a Files, path: &str) -> &'a str {
     files.get(path).map_or("", String::as_str)
 }
 
-/// What stands behind `name` in its line.
+/// Returns the rest of the line that starts with `name`.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name)).map(|it| it.trim_matches([' ', '"']))
 }
@@ -87,7 +88,7 @@ fn memory(info: &str) -> Json {
     })
 }
 
-/// What `lsb_release` says: its own file, else os-release(5).
+/// Returns the `lsb_release` facts, from `/etc/lsb-release` or else os-release(5).
 fn lsb(facts: &Facts) -> Json {
     let own = text(&facts.machine.files, "/etc/lsb-release");
     let said = |name: &str, usual: &str| plain_text(field(own, name).unwrap_or(usual));
@@ -101,7 +102,7 @@ fn lsb(facts: &Facts) -> Json {
     })
 }
 
-/// Names of the block devices right below `directory`.
+/// Returns the names of the block devices directly under `directory`.
 fn below<'a>(files: &'a Files, directory: &'a str) -> impl Iterator<Item = &'a str> {
     let name = move |path: &'a String| {
         path.strip_prefix(directory)?.strip_prefix('/')?.strip_suffix("/size")
@@ -129,7 +130,8 @@ fn disk(files: &Files, name: &str) -> Json {
     })
 }
 
-/// The kernel counts in 512 bytes, whatever a disk's sectors are.
+/// Formats a size given in sectors. The kernel always counts 512-byte sectors, whatever the disk's
+/// sector size.
 #[expect(clippy::cast_precision_loss, reason = "it is rounded anyway")]
 fn size(sectors: u64) -> String {
     let bytes = sectors.saturating_mul(512);
