@@ -1,14 +1,14 @@
-//! SHA-256 of much data: programs, snapshots, files on their way. It is ring's, whose assembly is
-//! faster than `sha2` on processors that have no instructions for it.
+//! SHA-256 for bulk data such as binaries, snapshots and file transfers. Uses ring, whose assembly
+//! is faster than `sha2` on CPUs without SHA instructions.
 
 use std::io::{self, Read};
 
 use ring::digest::{Context, SHA256};
 
-/// Bytes that are read at once.
+/// The size of each read, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// A hash that is being made.
+/// An incremental SHA-256 hasher.
 #[derive(Clone)]
 pub struct Sha256(Context);
 
@@ -19,14 +19,14 @@ impl Default for Sha256 {
 }
 
 impl Sha256 {
-    /// The hash of `bytes`.
+    /// Returns the hash of `bytes`.
     pub fn digest(bytes: &[u8]) -> [u8; 32] {
         let mut hash = Self::default();
         hash.update(bytes);
         hash.finalize()
     }
 
-    /// The hash of all that `reader` gives.
+    /// Returns the hash of everything that `reader` yields.
     pub fn of_all(mut reader: impl Read) -> io::Result<[u8; 32]> {
         let (mut hash, mut chunk) = (Self::default(), vec![0; CHUNK_BYTES]);
         loop {
@@ -36,12 +36,12 @@ impl Sha256 {
         }
     }
 
-    /// Takes in more.
+    /// Adds `bytes` to the hash.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The hash of all that was taken in.
+    /// Returns the hash of all bytes added.
     pub fn finalize(self) -> [u8; 32] {
         let mut hash = [0; 32];
         hash.copy_from_slice(self.0.finish().as_ref());

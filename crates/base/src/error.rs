@@ -1,6 +1,6 @@
-//! How a command ends: the exit-code table and the error that the top level prints.
+//! The exit codes, and the error type that the top level prints.
 //!
-//! Rooms have error types of their own; a command turns them into a [`Failure`] at its edge.
+//! Modules have their own error types; a command converts them into a [`Failure`] at its boundary.
 
 use std::fmt;
 
@@ -8,43 +8,42 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExitCode {
-    /// All went well; nothing is left to do.
+    /// Success; nothing is left to do.
     Ok = 0,
-    /// Something failed that no other code names.
+    /// A failure that no other code covers.
     Error = 1,
     /// A task failed on at least one host.
     HostFailed = 2,
     /// At least one host could not be reached, or its key was refused.
     Unreachable = 4,
-    /// The command line, inventory, playbook or configuration is wrong. Nothing was touched.
+    /// The command line, inventory, playbook or configuration is invalid. Nothing was changed.
     BadInput = 5,
-    /// Refused by a safety check: it could cost quorum or data.
+    /// A safety check refused the operation because it could lose quorum or data.
     Refused = 6,
     /// `--check` found changes that a run would make.
     WouldChange = 7,
     /// Another operator holds the cluster's lock.
     Locked = 8,
-    /// A person said no when asked.
+    /// The user declined a confirmation prompt.
     Declined = 9,
     /// Interrupted by a signal.
     Interrupted = 130,
 }
 
-/// What a command prints when it cannot go on: one line of what failed, hints of what to do, and
-/// the exit code.
+/// A fatal command error: a message, hints on what to do, and the exit code.
 #[derive(Debug)]
 pub struct Failure {
-    /// How the process ends.
+    /// The process exit code.
     pub code: ExitCode,
-    /// What failed and why, lower case, without a full stop; several lines when there are several
-    /// findings.
+    /// The description of the failure, in lower case and without a final period. Several findings
+    /// take one line each.
     pub message: String,
-    /// What to do now; each is printed as `hint: …` on a line of its own.
+    /// Advice for the user. Each entry is printed as `hint: …` on its own line.
     pub hints: Vec<String>,
 }
 
 impl Failure {
-    /// A failure without hints.
+    /// Creates a failure without hints.
     pub fn new(code: ExitCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hints: Vec::new() }
     }
@@ -68,7 +67,8 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// An error and its causes on one line, outermost first, a cause that repeats its parent left out.
+/// Formats an error and its causes on one line, outermost first, omitting a cause that its parent
+/// already includes.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,9 +1,13 @@
-//! What every part of k3sup-rs shares. Pure, but for files of keys that [`pki`] reads and writes.
+//! Types and logic shared by all parts of k3sup-rs. Performs no I/O, except for the key files that
+//! [`pki`] reads and writes.
 //!
-//! [`limits`], [`secret`], [`error`]: numbers, secrets and exit codes. [`yaml`]: text to values with
-//! their places. [`pki`]: certificates and tokens. [`cluster`]: what high availability means.
-//! [`protocol`]: the words between the control machine and a host. [`vault`]: what `ansible-vault` encrypts.
-//! [`digest`]: SHA-256 of much data.
+//! - [`limits`], [`secret`], [`error`]: constants, secrets and exit codes.
+//! - [`yaml`]: YAML parsing with source positions.
+//! - [`pki`]: certificates and tokens.
+//! - [`cluster`]: high-availability logic.
+//! - [`protocol`]: the messages between the control node and a host.
+//! - [`vault`]: `ansible-vault` encryption.
+//! - [`digest`]: SHA-256 for bulk data.
 
 pub mod cluster;
 pub mod digest;

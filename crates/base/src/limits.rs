@@ -1,6 +1,4 @@
-//! The limits that more than one room must agree on, each with its unit and where it comes from.
-//!
-//! Knows nothing but numbers.
+//! Limits and ports that several modules must agree on, each with its unit and source.
 
 use std::time::Duration;
 
@@ -8,11 +6,11 @@ use std::time::Duration;
 /// (etcd `server/embed/config.go`).
 pub const REQUEST_BYTES_MAX: usize = 3 * 512 * 1024;
 
-/// What gRPC framing may add on top of [`REQUEST_BYTES_MAX`], in bytes (etcd
+/// The overhead that gRPC framing may add to [`REQUEST_BYTES_MAX`], in bytes (etcd
 /// `server/etcdserver/api/v3rpc/grpc.go`, `grpcOverheadBytes`).
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// Most operations in one list of a transaction: etcd's `--max-txn-ops` default.
+/// The maximum number of operations in one list of a transaction: etcd's `--max-txn-ops` default.
 pub const TXN_OPS_MAX: usize = 128;
 
 /// Longest lease, in seconds (etcd `server/lease/lessor.go`, `MaxLeaseTTL`).
@@ -33,37 +31,37 @@ pub const PEER_PORT: u16 = 2380;
 /// The agent's local load balancer: K3s's `--lb-server-port`.
 pub const AGENT_LB_PORT: u16 = 6444;
 
-/// Kubernetes' kubelet on a node of K3s.
+/// The kubelet on a K3s node.
 pub const KUBELET_PORT: u16 = 10250;
 
-/// Flannel's VXLAN between nodes of K3s, over UDP.
+/// Flannel's VXLAN between K3s nodes, over UDP.
 pub const VXLAN_PORT: u16 = 8472;
 
-/// Counters of K3s's etcd: plain HTTP, on loopback only (K3s's `--listen-metrics-urls`).
+/// The metrics of K3s's etcd: plain HTTP, on loopback only (K3s's `--listen-metrics-urls`).
 pub const K3S_METRICS_PORT: u16 = 2381;
 
 /// The agent's health endpoint: plain HTTP, on loopback only.
 pub const AGENT_HEALTH_PORT: u16 = 6445;
 
-/// Largest YAML document accepted from a person, in bytes: an inventory of 100,000 hosts fits.
+/// Largest user-supplied YAML document, in bytes. An inventory of 100,000 hosts fits.
 pub const YAML_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Most bytes of a command's output that a host sends back.
+/// The maximum amount of command output that a host returns, in bytes.
 pub const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// How long the installation of packages may take, in milliseconds: a slow mirror, or another
-/// installation that goes on.
+/// The timeout for installing packages, in milliseconds. It allows for a slow mirror or a
+/// concurrent installation.
 pub const PACKAGES_TIMEOUT_MS: u64 = 600_000;
 
-/// Largest frame between control machine and host executor, in bytes.
+/// Largest frame between the control node and a host's executor, in bytes.
 pub const HOST_FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Longest part of a file that follows a message as it is, in bytes: so much is sent in vain when a
-/// host has no room for it, times [`PARTS_IN_FLIGHT_MAX`].
+/// Largest raw file part that follows a message, in bytes. If a host runs out of space, up to this
+/// much times [`PARTS_IN_FLIGHT_MAX`] is sent in vain.
 pub const PART_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Parts that are on their way without an answer: together more than any link holds.
+/// The maximum number of unacknowledged parts. Together they are enough to saturate any link.
 pub const PARTS_IN_FLIGHT_MAX: usize = 4;
 
-/// How long a TCP and SSH handshake may take before the host counts as unreachable.
+/// The time that the TCP and SSH handshakes may take before the host counts as unreachable.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,8 @@
-//! The instruction set between control machine and host: reads, changes, and their answers.
+//! The protocol between the control node and a host: reads, changes and their responses.
 //!
-//! Plain values, sent as length-prefixed postcard frames. A batch of reads is one round trip
-//! whatever its length. Knows nothing of what the instructions are for.
+//! Messages are plain values, sent as length-prefixed postcard frames. A batch of reads takes one
+//! round trip regardless of its length. The protocol is independent of what the requests are used
+//! for.
 
 mod answers;
 pub mod error;
@@ -30,7 +31,7 @@ pub use store::{StoreEndpoint, StoreMaintenance, StoreStatus};
 
 use crate::cluster::layout::K3sNode;
 
-/// The first words of an executor's command line.
+/// The first arguments of an executor's command line.
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
@@ -39,25 +40,25 @@ pub const PROTOCOL_VERSION: u32 = 5;
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// First message: who calls. Answered by [`Response::Welcome`].
+    /// The handshake, which is the first message. Answered by [`Response::Welcome`].
     Hello {
         /// The caller's [`PROTOCOL_VERSION`].
         protocol: u32,
     },
-    /// Take all these reads, in order. Answered by [`Response::Read`], one result per read.
+    /// Perform these reads in order. Answered by [`Response::Read`], with one result per read.
     Read(Vec<Read>),
-    /// Make these changes in order and stop at the first that fails. Answered by
-    /// [`Response::Changed`], one result per change that was tried.
+    /// Apply these changes in order and stop at the first failure. Answered by
+    /// [`Response::Changed`], with one result per attempted change.
     Change(Vec<Change>),
-    /// Add a part to a file that is too long for one message, 0600; the file is begun anew with the
-    /// part at 0. The part's bytes follow this message as they are. Parts may be sent without
-    /// waiting for answers. Answered by [`Response::Changed`] with one result.
+    /// Append a part to a file (mode 0600) that is too large for one message. A part at offset 0
+    /// restarts the file. The part's raw bytes follow this message, and parts may be pipelined.
+    /// Answered by [`Response::Changed`] with one result.
     Part {
-        /// Absolute path of the file that grows.
+        /// Absolute path of the file to append to.
         path: String,
-        /// Where the part belongs, which is how long the file is.
+        /// The offset of the part, which must equal the file's current length.
         offset: u64,
-        /// How many bytes follow.
+        /// The number of bytes that follow.
         length: u32,
     },
 }
@@ -65,25 +66,25 @@ pub enum Request {
 /// One message from the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// To [`Request::Hello`].
+    /// The response to [`Request::Hello`].
     Welcome {
         /// The executor's [`PROTOCOL_VERSION`].
         protocol: u32,
-        /// Version of its binary.
+        /// The version of the executor's binary.
         version: String,
     },
-    /// To [`Request::Read`].
+    /// The response to [`Request::Read`].
     Read(Vec<Result<Observed, HostError>>),
-    /// To [`Request::Change`].
+    /// The response to [`Request::Change`].
     Changed(Vec<Result<Done, HostError>>),
 }
 
-/// Something to look at. Never changes the host.
+/// A read request. It never changes the host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Read {
     /// Operating system, hardware, addresses, clock: [`Observed::Facts`].
     Facts,
-    /// What is at a path: [`Observed::Path`].
+    /// The metadata of a path: [`Observed::Path`].
     Path {
         /// Absolute path.
         path: String,
@@ -96,16 +97,16 @@ pub enum Read {
     File {
         /// Absolute path.
         path: String,
-        /// Refuse a longer one.
+        /// The maximum size; a larger file is refused.
         bytes_max: u64,
     },
-    /// A part of a file: [`Observed::File`], empty behind its end.
+    /// A part of a file: [`Observed::File`], empty past the end of the file.
     FilePart {
         /// Absolute path.
         path: String,
-        /// Where the part begins, in bytes.
+        /// The offset of the part, in bytes.
         offset: u64,
-        /// Its greatest length; no longer than fits in a message.
+        /// The maximum length, which is also limited by the message size.
         bytes_max: u32,
     },
     /// Names in a directory, sorted: [`Observed::Names`].
@@ -113,7 +114,7 @@ pub enum Read {
         /// Absolute path.
         path: String,
     },
-    /// Output of a command known to change nothing: [`Observed::Output`].
+    /// The output of a read-only command: [`Observed::Output`].
     Command(CommandSpec),
     /// State of a service: [`Observed::Service`].
     Service {
@@ -125,9 +126,9 @@ pub enum Read {
         /// Login name.
         name: String,
     },
-    /// Which of these packages are installed: [`Observed::Packages`].
+    /// The installed subset of these packages: [`Observed::Packages`].
     Packages {
-        /// Their names, as the host's package manager has them.
+        /// The package names, as the host's package manager knows them.
         names: Vec<String>,
     },
     /// Whether something accepts TCP connections: [`Observed::Reachable`].
@@ -136,101 +137,104 @@ pub enum Read {
         host: String,
         /// Port.
         port: u16,
-        /// How long to try, in milliseconds.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// What a server says first to whoever connects: [`Observed::File`]; `None` when none answers.
+    /// The banner that a TCP server sends on connect: [`Observed::File`], or `None` if no server
+    /// responds.
     TcpText {
         /// Host name or address.
         host: String,
         /// Port.
         port: u16,
-        /// How long to listen, in milliseconds.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// Who listens on a local port: [`Observed::Listener`].
+    /// The process that listens on a local port: [`Observed::Listener`].
     Listener {
-        /// Local address it would be bound on; unspecified addresses overlap all.
+        /// The local address to check. An unspecified address overlaps all others.
         address: String,
         /// Port.
         port: u16,
     },
     /// Free space of the file system that holds a path: [`Observed::Space`].
     Space {
-        /// Absolute path; the nearest existing parent counts.
+        /// Absolute path. If it does not exist, its nearest existing parent is used.
         path: String,
     },
-    /// What a node's data directory says about itself: [`Observed::Disk`].
+    /// The state of a node's data directory: [`Observed::Disk`].
     Disk {
         /// The node's data directory.
         data_dir: String,
     },
-    /// The cluster as this host's node sees it, asked over its local supervisor:
-    /// [`Observed::Cluster`]. `None` when no node answers.
+    /// The cluster as this host's node sees it, queried through its local supervisor:
+    /// [`Observed::Cluster`], or `None` if no node responds.
     Cluster {
         /// The node's data directory (its client certificate is there).
         data_dir: String,
         /// Address and port of the supervisor, for example `127.0.0.1:6443`.
         supervisor: String,
     },
-    /// Polls `Cluster` until the local node is ready or the time is over: [`Observed::Ready`].
+    /// Polls `Cluster` until the local node is ready or the timeout expires: [`Observed::Ready`].
     Ready {
         /// The node's data directory.
         data_dir: String,
         /// Address and port of the supervisor (server) or of the agent's health endpoint.
         supervisor: String,
-        /// How long to wait, in milliseconds.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// Waits until no executor on this host makes changes, also one whose caller is gone:
-    /// [`Observed::Idle`].
+    /// Waits until no executor on this host is making changes, including one whose caller has
+    /// disconnected: [`Observed::Idle`].
     Idle {
-        /// How long to wait, in milliseconds.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
     /// Last lines of a service's log: [`Observed::Text`].
     ServiceLog {
         /// Unit name without `.service`.
         name: String,
-        /// How many lines.
+        /// The number of lines.
         lines: u32,
     },
-    /// What a K3s server's data directory says about itself: [`Observed::Disk`].
+    /// The state of a K3s server's data directory: [`Observed::Disk`].
     K3sDisk {
         /// K3s's data directory.
         data_dir: String,
     },
-    /// The cluster as this host's K3s node sees it: [`Observed::Cluster`]. `None` when none answers.
+    /// The cluster as this host's K3s node sees it: [`Observed::Cluster`], or `None` if the node
+    /// does not respond.
     K3sCluster {
-        /// How it is asked.
+        /// The node to query.
         node: K3sNode,
     },
-    /// Polls `K3sCluster` until the local node is ready or the time is over: [`Observed::Ready`].
+    /// Polls `K3sCluster` until the local node is ready or the timeout expires:
+    /// [`Observed::Ready`].
     K3sReady {
-        /// How it is asked.
+        /// The node to query.
         node: K3sNode,
-        /// How long to wait, in milliseconds.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// A snapshot file, read to its end and verified: [`Observed::Snapshot`].
+    /// A snapshot file, fully read and verified: [`Observed::Snapshot`].
     Snapshot {
         /// Absolute path.
         path: String,
     },
-    /// The snapshot files of a directory, as they say of themselves: [`Observed::Snapshots`].
+    /// The snapshot files in a directory, with their own metadata: [`Observed::Snapshots`].
     Snapshots {
         /// Absolute path of the directory.
         dir: String,
-        /// The directory with what the node noted when it took them, if there is one.
+        /// The directory of the metadata that the node recorded when it took them, if there is one.
         metadata: String,
     },
-    /// How far the log of a server's data goes, read from a copy, whether its node runs or not:
+    /// The end of a server's Raft log, read from a copy so that the node may be running:
     /// [`Observed::LogEnd`].
     LogEnd {
         /// The node's data directory.
         data_dir: String,
     },
-    /// The same for K3s's embedded etcd, read where it lies: [`Observed::LogEnd`].
+    /// The end of the Raft log of K3s's embedded etcd, read in place: [`Observed::LogEnd`].
     K3sLogEnd {
         /// K3s's data directory.
         data_dir: String,
@@ -247,52 +251,52 @@ pub enum Read {
     StoreHash {
         /// The node's data directory, which has the credentials.
         data_dir: String,
-        /// Where the member serves clients, as a URL.
+        /// The member's client URL.
         endpoint: String,
         /// The revision; 0 is the newest one.
         revision: i64,
     },
-    /// A measurement: [`Observed::Measured`]. Its answer is another each time.
+    /// A measurement, whose result differs each time: [`Observed::Measured`].
     Measure(Measure),
-    /// Which token a server of K3s has, by the first twelve digits of its hash: [`Observed::Text`].
+    /// The first twelve digits of the hash of a K3s server's token: [`Observed::Text`].
     K3sTokenHash {
         /// K3s's data directory.
         data_dir: String,
     },
-    /// Paths that a pattern of the shell's kind fits (`*`, `?`, `[…]`), sorted: [`Observed::Names`].
+    /// The sorted paths that match a shell glob (`*`, `?`, `[…]`): [`Observed::Names`].
     Glob {
         /// Absolute pattern.
         pattern: String,
     },
-    /// What is at a path and below it: [`Observed::Tree`].
+    /// The metadata of a path and everything below it: [`Observed::Tree`].
     Tree {
         /// Absolute path.
         path: String,
-        /// How many levels below it; 1 is what is directly in it.
+        /// The maximum depth; 1 means the direct children.
         depth: u32,
-        /// Look at what links lead to, and go into directories behind them.
+        /// Follow symbolic links, including those to directories.
         follow: bool,
         /// Hash the content of regular files.
         hash: bool,
     },
-    /// The hash of a regular file's content in hex: [`Observed::Text`], empty when there is none.
+    /// The hex digest of a regular file: [`Observed::Text`], empty if there is no such file.
     Digest {
         /// Absolute path; a link is followed.
         path: String,
         /// `md5`, `sha1`, `sha224`, `sha256`, `sha384` or `sha512`.
         algorithm: String,
     },
-    /// The answer to a request that changes nothing where it goes: [`Observed::Http`].
+    /// The response to an HTTP request without side effects: [`Observed::Http`].
     Http(Box<HttpRequest>),
     /// The nodes whose kubelet fails to create the sandbox of a pending pod: [`Observed::Names`].
     K3sSandboxFailures {
-        /// The server that is asked.
+        /// The server to query.
         node: K3sNode,
     },
 }
 
-/// `text` with the values that `known` has for them in the place of `$NAME` and `${NAME}`. Names that it
-/// does not know stay.
+/// Replaces `$NAME` and `${NAME}` in `text` with the values from `known`. Unknown names are left
+/// unchanged.
 pub fn expand_variables(text: &str, known: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -318,25 +322,25 @@ pub fn expand_variables(text: &str, known: impl Fn(&str) -> Option<String>) -> S
 pub struct CommandSpec {
     /// Program and arguments.
     pub argv: Vec<String>,
-    /// Written to its standard input. May be secret: it is not in argv for that reason.
+    /// The standard input. Secrets are passed here rather than in argv.
     pub stdin: Option<Bytes>,
-    /// Added to its environment.
+    /// Additional environment variables.
     pub env: Vec<(String, String)>,
     /// Working directory.
     pub cwd: Option<String>,
-    /// Killed after this many milliseconds.
+    /// The timeout in milliseconds, after which the command is killed.
     pub timeout_ms: u64,
-    /// Put the environment's values in the place of `$NAME` and `${NAME}`, and homes in that of `~`,
-    /// in the arguments. Names that are not set stay.
+    /// Whether to expand `$NAME`, `${NAME}` and `~` in the arguments. Unset variables are left
+    /// unchanged.
     pub expand: bool,
-    /// Any end but status 0 is an error: what would follow is not done.
+    /// Whether a non-zero exit status is an error that stops the following changes.
     pub strict: bool,
-    /// A program that is written to a private file first and removed afterwards. The file's path takes
-    /// the place of `%s` in the arguments.
+    /// A script that is written to a private file before the command and removed afterwards. The
+    /// file's path replaces `%s` in the arguments.
     pub script: Option<Bytes>,
 }
 
-/// Something to change.
+/// A change to apply to the host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Change {
     /// Write a file: temporary file in the same directory, 0600, fsync, owner, mode, rename,
@@ -344,145 +348,145 @@ pub enum Change {
     PutFile {
         /// Absolute path.
         path: String,
-        /// What it shall hold.
+        /// The new content.
         content: FileContent,
         /// Permission bits.
         mode: u32,
-        /// Owner; `None` leaves it.
+        /// Owner; `None` leaves it unchanged.
         owner: Option<String>,
-        /// Group; `None` leaves it.
+        /// Group; `None` leaves it unchanged.
         group: Option<String>,
-        /// Keep the old file beside it, with a date in its name.
+        /// Whether to keep a timestamped backup of the old file in the same directory.
         backup: bool,
-        /// Run on the temporary file before it takes the old one's place; each `%s` in it is the
-        /// temporary file's path. The old file stays when it ends with another status than 0.
-        /// Empty: nothing is asked.
+        /// A command that validates the temporary file before it replaces the old one; each `%s` is
+        /// the temporary file's path. On a non-zero exit status, the old file is kept. Empty
+        /// disables validation.
         validate: Vec<String>,
     },
-    /// Make a directory and its parents, or correct its mode and owner.
+    /// Create a directory and its parents, or correct its mode and owner.
     MakeDirectory {
         /// Absolute path.
         path: String,
-        /// Permission bits, also of parents that have to be made.
+        /// Permission bits, also used for any parents that are created.
         mode: u32,
-        /// Owner, also of parents that have to be made; `None` leaves it.
+        /// Owner, also used for any parents that are created; `None` leaves it unchanged.
         owner: Option<String>,
-        /// Group; `None` leaves it.
+        /// Group; `None` leaves it unchanged.
         group: Option<String>,
     },
-    /// Make a symbolic link, replacing another one.
+    /// Create a symbolic link, replacing an existing one.
     Link {
         /// Absolute path of the link.
         path: String,
-        /// What it points to.
+        /// The link target.
         target: String,
     },
-    /// Correct mode and owner of what is there.
+    /// Set the mode and owner of an existing path.
     SetAttributes {
         /// Absolute path.
         path: String,
-        /// Permission bits; `None` leaves them.
+        /// Permission bits; `None` leaves them unchanged.
         mode: Option<u32>,
-        /// Owner; `None` leaves it.
+        /// Owner; `None` leaves it unchanged.
         owner: Option<String>,
-        /// Group; `None` leaves it.
+        /// Group; `None` leaves it unchanged.
         group: Option<String>,
     },
-    /// Remove a file, or a directory with all in it. Nothing there is fine.
+    /// Remove a file, or a directory recursively. A missing path is not an error.
     Remove {
         /// Absolute path.
         path: String,
     },
     /// Rename within a file system.
     Move {
-        /// From, absolute.
+        /// Absolute source path.
         from: String,
-        /// To, absolute; must not exist.
+        /// Absolute destination path, which must not exist.
         to: String,
     },
     /// Run a command.
     Run(CommandSpec),
-    /// Start, stop, enable a service.
+    /// Start, stop or enable a service.
     Service {
         /// Unit name without `.service`.
         name: String,
-        /// What to do.
+        /// The action to perform.
         action: ServiceAction,
-        /// Wait at most this many milliseconds for it.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// Make the service manager read its units again.
+    /// Make the service manager reload its units.
     ReloadUnits,
     /// Install or remove packages with the host's package manager.
     Packages {
-        /// Their names, as the host's package manager has them.
+        /// The package names, as the host's package manager knows them.
         names: Vec<String>,
-        /// What to do with them.
+        /// The action to perform.
         action: PackageAction,
-        /// Fetch the lists of what there is first.
+        /// Whether to update the package index first.
         update_cache: bool,
     },
-    /// Remove a member from the cluster that this host's node belongs to, asked through its local
-    /// supervisor. A member that is not there is fine.
+    /// Remove a member from the cluster of this host's node, through its local supervisor. A
+    /// missing member is not an error.
     RemoveMember {
         /// The node's data directory (its client certificate is there).
         data_dir: String,
         /// Address and port of the supervisor, as in [`Read::Cluster`].
         supervisor: String,
-        /// The member's number, hex.
+        /// The member ID in hex.
         member_id: String,
     },
-    /// Take the operators' lock, or renew it when `id` holds it already. The lock is a file made
-    /// with `O_EXCL` (0600; a JSON [`LockHolder`] inside); one whose time is over, by this host's
-    /// clock, is taken over. Held by another: [`HostErrorKind::Locked`], the message says who,
-    /// since when and for what.
+    /// Acquire the operator lock, or renew it if `id` already holds it. The lock is a file created
+    /// with `O_EXCL` (mode 0600) that contains a JSON [`LockHolder`]. A lock that has expired by
+    /// this host's clock is taken over. If another run holds the lock, the error is
+    /// [`HostErrorKind::Locked`], and its message gives the holder, the start time and the purpose.
     ///
-    /// From then on the executor looks before every change of this session whether the file is
-    /// still `id`'s, and refuses with [`HostErrorKind::Locked`] if not; a change renews the lock.
+    /// From then on, the executor checks before every change in this session that `id` still holds
+    /// the lock, and fails with [`HostErrorKind::Locked`] otherwise. Each change renews the lock.
     Lock {
-        /// Absolute path of the lock file; its directory is made when missing.
+        /// Absolute path of the lock file. Its directory is created if missing.
         path: String,
-        /// Who takes it.
+        /// The new holder.
         holder: LockHolder,
-        /// How long it lasts without a renewal, in milliseconds.
+        /// The time until the lock expires without a renewal, in milliseconds.
         ttl_ms: u64,
-        /// Take it even if another holds it.
+        /// Whether to take the lock even if another run holds it.
         steal: bool,
     },
-    /// Give the lock back. Not held, or held by another, is fine and changes nothing.
+    /// Release the lock. Does nothing if the lock is free or held by another run.
     Unlock {
         /// Absolute path of the lock file.
         path: String,
         /// The holder's [`LockHolder::id`].
         id: String,
     },
-    /// Remove a member of K3s's embedded etcd, and its node with it, asked through this host's node. A
-    /// member that is not there is fine.
+    /// Remove a member of K3s's embedded etcd and its node, through this host's node. A missing
+    /// member is not an error.
     RemoveK3sMember {
-        /// How this host's node is asked.
+        /// The local node to send the request to.
         node: K3sNode,
-        /// The member's name, which stands for its number.
+        /// The member's name, which is used instead of its ID.
         member: String,
     },
-    /// Let another voter lead, if this host's node does; asked through its local supervisor. A node
-    /// of a version that cannot be asked does it when it stops.
+    /// Transfer leadership to another voter if this host's node is the leader, through its local
+    /// supervisor. A node whose version lacks this request transfers leadership when it stops.
     HandOver {
         /// The node's data directory (its client certificate is there).
         data_dir: String,
         /// Address and port of the supervisor, as in [`Read::Cluster`].
         supervisor: String,
     },
-    /// Delete a node's record, and with it the claim on its name, asked through this host's local
-    /// supervisor. One that is not there is fine.
+    /// Delete a node's record, which releases its name, through this host's local supervisor. A
+    /// missing node is not an error.
     ForgetNode {
         /// The data directory of the host's node (its client certificate is there).
         data_dir: String,
         /// Address and port of the supervisor, as in [`Read::Cluster`].
         supervisor: String,
-        /// The name of the node that is gone.
+        /// The name of the removed node.
         name: String,
     },
-    /// Write the content of a snapshot, which may be in a zip archive, into a file of its own, 0600.
+    /// Extract a snapshot, which may be in a zip archive, to a separate file with mode 0600.
     UnpackSnapshot {
         /// Absolute path of the snapshot.
         path: String,
@@ -499,12 +503,12 @@ pub enum Change {
         /// The lowest revision that the copy may have.
         revision: i64,
     },
-    /// The same as [`Change::HandOver`] for K3s's embedded etcd, asked at this host's member.
+    /// Like [`Change::HandOver`], for this host's member of K3s's embedded etcd.
     HandOverK3s {
-        /// How this host's node is asked.
+        /// The local node to send the request to.
         node: K3sNode,
     },
-    /// Give the cluster another token, asked at this host's server of K3s.
+    /// Rotate the cluster token through this host's K3s server.
     RotateK3sToken {
         /// K3s's data directory, which has the credentials.
         data_dir: String,
@@ -513,37 +517,39 @@ pub enum Change {
         /// The new token's password.
         token: SecretText,
     },
-    /// Make the successors of K3s's CAs, as `k3s certificate rotate-ca --path` takes them.
+    /// Create the successors of K3s's CAs, in the layout that `k3s certificate rotate-ca --path`
+    /// expects.
     MakeK3sAuthorities {
-        /// K3s's data directory, which has the present ones.
+        /// K3s's data directory, which has the current CAs.
         data_dir: String,
-        /// Absolute path of the directory that is made, with all of them or not at all.
+        /// Absolute path of the output directory, which is created atomically.
         path: String,
     },
-    /// Another name for a file.
+    /// Create a hard link.
     HardLink {
-        /// Absolute path of the name; a file there is replaced.
+        /// Absolute path of the link. An existing file is replaced.
         path: String,
         /// Absolute path of the file.
         target: String,
     },
-    /// Set when a file was read and written last.
+    /// Set a file's access and modification times.
     SetTimes {
         /// Absolute path; a link is followed.
         path: String,
-        /// Seconds since 1970; `None` leaves it, 0 is now.
+        /// The access time in seconds since the Unix epoch; `None` leaves it unchanged, and 0 means
+        /// now.
         accessed: Option<u64>,
-        /// Likewise.
+        /// The modification time, in the same form.
         modified: Option<u64>,
     },
-    /// Send a request from the host, and keep what comes if that is asked for: [`Done::Http`].
+    /// Send an HTTP request from the host, optionally saving the response body: [`Done::Http`].
     Http(Box<HttpRequest>),
     /// Save a snapshot through this host's K3s, with the server's own settings: [`Done::Snapshot`].
     /// No other snapshot is pruned, and it is saved locally even if S3 is unreachable.
     SaveK3sSnapshot {
         /// The host's server.
         node: K3sNode,
-        /// The beginning of the snapshot's name.
+        /// The base name of the snapshot.
         base: String,
     },
     /// Make this host's K3s delete a local snapshot and its record. A copy in S3 stays.
@@ -555,11 +561,11 @@ pub enum Change {
     },
     /// Create a pod on each of some nodes, wait for its sandbox and delete it: [`Done::PodProbes`].
     ProbeK3sPods {
-        /// The server that is asked.
+        /// The server to query.
         node: K3sNode,
         /// Names of the nodes to probe.
         targets: Vec<String>,
-        /// How long each pod may take, in milliseconds.
+        /// The timeout for each pod, in milliseconds.
         timeout_ms: u64,
     },
     /// Carry out one step of maintenance on the host's member of the store.

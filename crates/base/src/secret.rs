@@ -1,6 +1,4 @@
-//! A secret is a type of its own: it cannot be printed by accident and is wiped when dropped.
-//!
-//! Knows nothing of what the secret is for.
+//! A string type for secrets, which cannot be printed by accident and is zeroed on drop.
 
 use std::fmt;
 
@@ -8,12 +6,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-/// What every formatting of a secret shows.
+/// The placeholder that is shown whenever a secret is formatted.
 pub const MASK: &str = "********";
 
 /// Text that must never reach argv, the environment, a log, a plan or a diff.
 ///
-/// `Debug`, `Display` and `Serialize` give [`MASK`]; the text itself is had only by
+/// `Debug`, `Display` and `Serialize` output [`MASK`]. The text is accessible only through
 /// [`Secret::expose`], which makes each use easy to find.
 #[derive(Clone, Default)]
 pub struct Secret(Zeroizing<String>);
@@ -24,12 +22,12 @@ impl Secret {
         Self(Zeroizing::new(text.into()))
     }
 
-    /// The text itself. Call it only where the secret is really needed.
+    /// Returns the secret text. Call this only where the secret is really needed.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// Whether there is no text at all.
+    /// Returns whether the secret is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -47,7 +45,7 @@ impl fmt::Display for Secret {
     }
 }
 
-/// Compares in constant time for equal lengths, so that a guess learns nothing from the clock.
+/// Compares in constant time for equal lengths, to prevent timing attacks.
 impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
         self.0.as_bytes().ct_eq(other.0.as_bytes()).into()

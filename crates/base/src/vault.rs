@@ -1,7 +1,7 @@
-//! What `ansible-vault` encrypts: AES-256 in counter mode, keys by PBKDF2 from a password, and an HMAC
-//! over the ciphertext. It is opened, and written for the filter `vault`.
+//! The `ansible-vault` format: AES-256 in counter mode, keys derived from a password with PBKDF2,
+//! and an HMAC over the ciphertext. Supports decryption, and encryption for the `vault` filter.
 //!
-//! Knows nothing of files and of where passwords come from.
+//! The module does not access files or obtain passwords.
 
 use std::fmt;
 
@@ -14,31 +14,31 @@ use zeroize::Zeroizing;
 
 use crate::secret::Secret;
 
-/// How an encrypted text begins.
+/// The prefix of encrypted data.
 pub const HEADER: &str = "$ANSIBLE_VAULT;";
 
 /// Rounds of PBKDF2, fixed by the format.
 const ROUNDS: u32 = 10_000;
 
-/// Bytes of a block of AES, which the text is filled up to.
+/// The AES block size in bytes, to which the plaintext is padded.
 const BLOCK: usize = 16;
 
-/// Width of the lines of an encrypted text.
+/// The line width of encrypted data.
 const WIDTH: usize = 80;
 
-/// Why an encrypted text stays closed. Holds no secret.
+/// The reason that decryption failed. Contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VaultError {
-    /// Nobody gave a password.
+    /// No password was provided.
     #[error(
         "it is encrypted and no vault password was given; use --vault-password-file, --vault-id or --ask-vault-pass"
     )]
     NoPassword,
-    /// No password opens it.
-    #[error("none of the vault passwords opens it")]
+    /// None of the passwords is correct.
+    #[error("none of the vault passwords can decrypt it")]
     WrongPassword,
-    /// It is damaged, or of another kind.
-    #[error("it is no text of ansible-vault: {0}")]
+    /// The data is corrupt or in another format.
+    #[error("it is not valid ansible-vault data: {0}")]
     Malformed(&'static str),
 }
 
@@ -55,30 +55,30 @@ pub struct Vault {
     keys: Vec<Key>,
 }
 
-/// Labels only.
+/// Shows only the labels.
 impl fmt::Debug for Vault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.keys.iter().map(|key| &key.label)).finish()
     }
 }
 
-/// Whether `bytes` are an encrypted file.
+/// Returns whether `bytes` are a vault-encrypted file.
 pub fn is_encrypted(bytes: &[u8]) -> bool {
     bytes.starts_with(HEADER.as_bytes())
 }
 
 impl Vault {
-    /// Adds a password. `default` is the label of one that has none.
+    /// Adds a password. An unlabeled password uses the label `default`.
     pub fn add(&mut self, label: &str, password: Secret) {
         self.keys.push(Key { label: label.to_owned(), password });
     }
 
-    /// Whether there is no password.
+    /// Returns whether there are no passwords.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// The text that `encrypted` holds. Passwords with the label that it names are tried first.
+    /// Decrypts `encrypted`. Passwords with the label in its header are tried first.
     pub fn open(&self, encrypted: &str) -> Result<Secret, VaultError> {
         let sealed = Sealed::parse(encrypted)?;
         if self.keys.is_empty() {
@@ -89,7 +89,7 @@ impl Vault {
         for key in keys {
             if let Some(plain) = sealed.open(&key.password) {
                 let text = std::str::from_utf8(&plain)
-                    .map_err(|_| VaultError::Malformed("what it holds is not UTF-8"))?;
+                    .map_err(|_| VaultError::Malformed("the plaintext is not UTF-8"))?;
                 return Ok(Secret::new(text));
             }
         }
@@ -97,7 +97,7 @@ impl Vault {
     }
 }
 
-/// `plain` as `ansible-vault` writes it; `salt` is 32 random bytes.
+/// Encrypts `plain` in the `ansible-vault` format. `salt` must be 32 random bytes.
 pub fn seal(plain: &Secret, password: &Secret, salt: &[u8], label: Option<&str>) -> String {
     let keys = Keys::new(password, salt);
     let mut bytes = Zeroizing::new(plain.expose().as_bytes().to_vec());
@@ -117,7 +117,7 @@ pub fn seal(plain: &Secret, password: &Secret, salt: &[u8], label: Option<&str>)
     text
 }
 
-/// An encrypted text, taken apart.
+/// Parsed vault-encrypted data.
 struct Sealed {
     label: Option<String>,
     salt: Vec<u8>,
@@ -130,10 +130,10 @@ impl Sealed {
         let mut lines = text.trim().lines().map(str::trim);
         let header = lines.next().and_then(|line| line.strip_prefix(HEADER));
         let mut fields =
-            header.ok_or(VaultError::Malformed("its first line is another"))?.split(';');
+            header.ok_or(VaultError::Malformed("the vault header is missing"))?.split(';');
         let version = fields.next().unwrap_or_default();
         if !matches!(version, "1.1" | "1.2") || fields.next() != Some("AES256") {
-            return Err(VaultError::Malformed("only versions 1.1 and 1.2 with AES256 are known"));
+            return Err(VaultError::Malformed("only versions 1.1 and 1.2 with AES256 are supported"));
         }
         let damaged = || VaultError::Malformed("it is damaged");
         let body = hex::decode(lines.collect::<String>()).map_err(|_| damaged())?;
@@ -148,7 +148,7 @@ impl Sealed {
         })
     }
 
-    /// The bytes inside; nothing when the password is another.
+    /// Decrypts the data. Returns `None` if the password is wrong.
     fn open(&self, password: &Secret) -> Option<Zeroizing<Vec<u8>>> {
         let keys = Keys::new(password, &self.salt);
         keys.mac(&self.bytes).verify_slice(&self.mac).ok()?;
@@ -161,10 +161,10 @@ impl Sealed {
     }
 }
 
-/// What a password and a salt give.
+/// The keys derived from a password and a salt.
 struct Keys {
     cipher: Zeroizing<[u8; 32]>,
-    /// Filled up with zeros to a block of the hash, as HMAC does with a key.
+    /// The HMAC key, zero-padded to the hash's block size as HMAC requires.
     mac: Zeroizing<[u8; 64]>,
     counter: [u8; BLOCK],
 }

@@ -1,42 +1,42 @@
-//! This program's version, and that of another build of it. Pure but for reading the other's file.
+//! The version of this program, and of other binaries. The only I/O is reading a binary.
 
 use std::io;
 use std::path::Path;
 
-/// Every binary of this program has this text in it, with its version: what other builds of it are
-/// recognised by without running them.
+/// A marker with the version, embedded in every k3sup-rs binary so that other builds can be
+/// identified without running them.
 static MARK: &str = concat!("k3sup-rs build ", env!("CARGO_PKG_VERSION"), ";");
 
-/// How the mark is found in another binary.
+/// The pattern that finds the marker in another binary.
 const PATTERN: &str = r"k3sup-rs build (\d+\.\d+\.\d+(?:-[0-9A-Za-z.]{1,40})?);";
 
-/// What a K3s has in it, wherever it runs: the version that it was linked with.
+/// The pattern of the version string that is linked into a K3s binary of any architecture.
 const K3S: &str = r"v\d+\.\d+\.\d+(?:-[0-9A-Za-z.]{1,40})?\+k3s(?:\d{1,2}|-[0-9a-f]{6,40})";
 
-/// The version of this program, for example `0.1.0`.
+/// Returns the version of this program, for example `0.1.0`.
 pub fn own() -> &'static str {
-    // Not folded away: the text must stand in the binary as a whole.
+    // Prevent constant folding: the complete marker must appear in the binary.
     let mark = std::hint::black_box(MARK);
     mark.strip_prefix("k3sup-rs build ").and_then(|rest| rest.strip_suffix(';')).unwrap_or(mark)
 }
 
-/// The version of the build in `bytes`; `None` when it is none of this program.
+/// Returns the version of the k3sup-rs binary in `bytes`, or `None` if it is another program.
 pub fn of_binary(bytes: &[u8]) -> Option<String> {
     let pattern = regex::bytes::Regex::new(PATTERN).ok()?;
     let found = pattern.captures(bytes)?.get(1)?;
     String::from_utf8(found.as_bytes().to_vec()).ok()
 }
 
-/// The version of the build in the file at `path`.
+/// Returns the version of the k3sup-rs binary at `path`.
 ///
 /// # Errors
-/// It cannot be read.
+/// Fails if the file cannot be read.
 pub fn of_file(path: &Path) -> io::Result<Option<String>> {
     std::fs::read(path).map(|bytes| of_binary(&bytes))
 }
 
-/// The version of the K3s in `bytes`, for example `v1.36.3+k3s1`; `None` when it says none. It need not be one for
-/// this machine.
+/// Returns the version of the K3s binary in `bytes`, for example `v1.36.3+k3s1`, or `None` if it
+/// has none. The binary may be for another architecture.
 pub fn of_k3s(bytes: &[u8]) -> Option<String> {
     let found = regex::bytes::Regex::new(K3S).ok()?.find(bytes)?;
     String::from_utf8(found.as_bytes().to_vec()).ok()
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn a_build_is_known_by_its_mark() {
         assert_eq!(own(), env!("CARGO_PKG_VERSION"));
-        // Put together when it runs: this binary must have no mark but its own in it.
+        // Assembled at run time, because this binary must contain only its own marker.
         let minor = std::hint::black_box(9);
         let bytes = format!("\0k3sup-rs build \0k3sup-rs build 0.{minor}.1-rc.1;\0");
         assert_eq!(of_binary(bytes.as_bytes()).as_deref(), Some("0.9.1-rc.1"));

@@ -1,9 +1,10 @@
-//! Servers whose stores have nothing to do with each other. K3s's clusters are known by their CA, but a server with
-//! `--cluster-init` that lost its membership or its data starts a new store under the same one.
+//! Split-brain detection: servers that run unrelated stores. A K3s cluster is identified by its CA,
+//! but a server with `--cluster-init` that lost its membership or its data starts a new store under
+//! the same CA.
 
 use super::view::ClusterView;
 
-/// Whether two servers have members, and none in common.
+/// Returns whether both views have members and share none of them.
 pub fn are_apart(one: &ClusterView, other: &ClusterView) -> bool {
     let is_shared = |name: &str| other.members.iter().any(|member| member.name == name);
     !one.members.is_empty()
@@ -11,7 +12,8 @@ pub fn are_apart(one: &ClusterView, other: &ClusterView) -> bool {
         && !one.members.iter().any(|member| is_shared(&member.name))
 }
 
-/// The view that counts: the first with a leader, else the first; of stores that are apart, the larger one's.
+/// Returns the authoritative view: the first with a leader, or else the first. In a split brain,
+/// only the larger store counts.
 pub fn best_view<'a>(views: impl Iterator<Item = &'a ClusterView>) -> Option<&'a ClusterView> {
     let views: Vec<&ClusterView> = views.collect();
     let is_splinter = |view: &ClusterView| {

@@ -1,13 +1,13 @@
-//! What a failure drill shows: pure, from when writes were acknowledged and when failures began and
-//! ended. Times are milliseconds since the drill began.
+//! Computes the results of a failure drill from the times of acknowledged writes and injected
+//! failures. Performs no I/O. Times are milliseconds since the start of the drill.
 
 use serde::Serialize;
 
-/// What was done to a host.
+/// The kind of failure that was injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// A server was stopped as for maintenance.
+    /// A server was stopped gracefully, as for maintenance.
     Stopped,
     /// A server was killed.
     Killed,
@@ -17,61 +17,61 @@ pub enum Kind {
     QuorumLost,
 }
 
-/// The time of what has not ended: the drill was interrupted.
+/// The timestamp of an event that never happened because the drill was interrupted.
 pub const UNENDED: u64 = u64::MAX;
 
-/// A failure and when it was.
+/// An injected failure and its timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What.
+    /// The kind of failure.
     pub kind: Kind,
-    /// To whom.
+    /// The affected hosts.
     pub hosts: Vec<String>,
-    /// When it was begun.
+    /// The time at which the injection started.
     pub from_ms: u64,
-    /// From when on it was complete.
+    /// The time from which the failure was fully in effect.
     pub complete_ms: u64,
-    /// When it began to be mended.
+    /// The time at which recovery started.
     pub mending_ms: u64,
-    /// When it was mended.
+    /// The time at which recovery finished.
     pub to_ms: u64,
 }
 
-/// What one client saw.
+/// The observations of one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// It goes through the load balancers.
+    /// Whether the client connects through the load balancers.
     pub balanced: bool,
-    /// When writes were acknowledged, ascending.
+    /// The times at which writes were acknowledged, in ascending order.
     pub acknowledged_ms: Vec<u64>,
-    /// When tries failed, ascending.
+    /// The times at which attempts failed, in ascending order.
     pub failed_ms: Vec<u64>,
 }
 
-/// A line of the drill's table.
+/// A row of the drill's result table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Row {
-    /// What.
+    /// The kind of failure.
     pub failure: Kind,
-    /// To whom.
+    /// The affected hosts.
     pub hosts: Vec<String>,
-    /// It led when the failure began.
+    /// Whether an affected host was the leader when the failure started.
     pub led: bool,
-    /// The longest time in which a client had no write acknowledged: the worst client counts. `None`:
-    /// no client was there to see it.
+    /// The longest time that any client went without an acknowledged write. `None` if no client
+    /// observed the failure.
     pub outage_ms: Option<u64>,
-    /// From the start to the end of the failure; `None` when it did not end.
+    /// The time that recovery took; `None` if it did not finish.
     pub back_ms: Option<u64>,
-    /// Writes acknowledged from the failure's begin to its end.
+    /// The number of writes acknowledged between the start and the end of the failure.
     pub writes: usize,
-    /// Tries that failed and were made again.
+    /// The number of attempts that failed and were retried.
     pub retried: usize,
-    /// Writes acknowledged while the failure was complete.
+    /// The number of writes acknowledged while the failure was fully in effect.
     pub during: usize,
 }
 
-/// Judges one failure by what the clients saw. `leaders` are the leaders' names with the times from
-/// which they were seen, ascending.
+/// Evaluates one failure from the clients' observations. `leaders` lists each leader's name with
+/// the time at which it was first seen, in ascending order.
 pub fn row(failure: &Failure, clients: &[Seen], leaders: &[(u64, String)]) -> Row {
     let balanced = failure.kind == Kind::LoadBalancer;
     let counted = || clients.iter().filter(|client| client.balanced || !balanced);
@@ -84,7 +84,7 @@ pub fn row(failure: &Failure, clients: &[Seen], leaders: &[(u64, String)]) -> Ro
     let last =
         clients.iter().flat_map(|client| [client.acknowledged_ms.last(), client.failed_ms.last()]);
     let last = last.flatten().max().copied().unwrap_or(failure.from_ms);
-    // What did not end is judged as far as anybody looked.
+    // An unfinished failure is evaluated up to the last observation.
     let ended = failure.to_ms != UNENDED;
     let to_ms = if ended { failure.to_ms } else { last.max(failure.from_ms) };
     let leader = leaders.iter().rev().find(|(at, _)| *at <= failure.from_ms);
@@ -102,7 +102,7 @@ pub fn row(failure: &Failure, clients: &[Seen], leaders: &[(u64, String)]) -> Ro
     }
 }
 
-/// The longest time without any of `times` that overlaps `from..to`.
+/// Returns the longest gap between `times` that overlaps `from..to`.
 fn longest_gap(times: &[u64], from: u64, to: u64) -> u64 {
     let before = times.iter().rev().find(|at| **at < from).copied().unwrap_or(from);
     let mut last = before;

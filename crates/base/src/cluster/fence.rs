@@ -1,13 +1,13 @@
-//! The fence: a file in a server's data directory that says that a restore, a recovery or its way back
-//! goes on. Pure.
+//! The fence: a file in a server's data directory that marks a restore, recovery or rollback as in
+//! progress. Performs no I/O.
 //!
-//! While it is closed the node refuses to start, whoever starts it; so a server with old data cannot
-//! come back in the middle, by a reboot or by hand. Each verb but those that it belongs to refuses while
-//! there is one. It is also what a run that died left behind for the next one to go on with.
+//! While the fence is closed, the node refuses to start, so neither a reboot nor a manual start can
+//! bring back a server with old data mid-operation. All unrelated commands refuse to run while a
+//! fence exists. The fence also holds the state from which the next run resumes an interrupted one.
 
 use serde::{Deserialize, Serialize};
 
-/// What the fence belongs to.
+/// The operation that a fence belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Operation {
@@ -16,9 +16,9 @@ pub enum Operation {
     Restore,
     /// A lost quorum is recovered from the data of one server.
     Recover,
-    /// What a restore set aside is brought back.
+    /// The data that a restore moved aside is put back.
     Rollback,
-    /// The node found that another cluster took the place of its own.
+    /// The node detected that another cluster has replaced its own.
     Superseded,
 }
 
@@ -26,35 +26,35 @@ pub enum Operation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// It may not.
+    /// The node must not start.
     #[default]
     Closed,
-    /// It may: its data is as it has to be. Others are not done yet.
+    /// The node may start because its data is ready. Other servers are not done yet.
     Open,
-    /// The fence of a K3s server is more than one file, and is being closed or opened.
+    /// The fence is being closed or opened. On a K3s server this involves more than one file.
     Changing,
 }
 
 /// The fence of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
-    /// Which restore: `<unix seconds>-<random>`, the same on all servers.
+    /// The ID of the restore, `<unix seconds>-<random>`, which is the same on all servers.
     pub restore_id: String,
-    /// What it belongs to.
+    /// The operation that set the fence.
     #[serde(default)]
     pub operation: Operation,
     /// Whether the node may start.
     pub stage: Stage,
-    /// Why, in words.
+    /// A human-readable reason.
     pub reason: String,
-    /// Since when, seconds since 1970.
+    /// The time at which the fence was set, in seconds since the Unix epoch.
     pub since_unix_s: u64,
-    /// Who set it: person, machine and process; or the node itself.
+    /// The user, machine and process that set the fence, or the node itself.
     pub by: String,
     /// The server that is restored, which the others join.
     #[serde(default)]
     pub first: String,
-    /// What it is restored from, as it was asked for.
+    /// The snapshot to restore from, as the user specified it.
     #[serde(default)]
     pub snapshot: String,
     /// The snapshot file on the first server.
@@ -63,83 +63,86 @@ pub struct Fence {
     /// The servers that take part.
     #[serde(default)]
     pub servers: Vec<String>,
-    /// For a rollback: the cluster that is undone, hex.
+    /// For a rollback: the hex ID of the cluster that is rolled back.
     #[serde(default)]
     pub cluster: String,
-    /// Clusters whose members must not come back, hex.
+    /// The hex IDs of the clusters whose members must not come back.
     #[serde(default)]
     pub supersedes: Vec<String>,
-    /// Of the first server, once all that was to be brought up was: only now does every server's
-    /// configuration say how it comes back, whatever ran before by itself.
+    /// Set on the first server once all servers have been brought up. Only then does every server's
+    /// configuration describe how to rejoin, even if the server was already running.
     #[serde(default)]
     pub joined: bool,
-    /// For K3s: the names of the members that the servers were before. K3s's store has no number that a
-    /// reset would change; a member's name it always does.
+    /// For K3s: the servers' previous member names. A reset never changes the cluster ID of a K3s
+    /// store, but always changes the member name.
     #[serde(default)]
     pub past: Vec<String>,
-    /// For K3s: the version that the servers had, to which the old data belongs.
+    /// For K3s: the version that the servers ran before, to which the old data belongs.
     #[serde(default)]
     pub k3s: Option<String>,
-    /// The short hash of the token that the restored cluster has, by which a resumed restore finds that token.
+    /// The short hash of the restored cluster's token, which lets a resumed restore find that
+    /// token.
     #[serde(default)]
     pub token_hash: Option<String>,
-    /// The short hash of the token that the cluster had before, by which a rollback finds that token.
+    /// The short hash of the cluster's previous token, which lets a rollback find that token.
     #[serde(default)]
     pub past_token_hash: Option<String>,
 }
 
 impl Fence {
-    /// The number that stands in the names of what is set aside: the seconds of the restore's name.
+    /// Returns the timestamp part of the restore ID, which appears in the names of backup
+    /// directories.
     pub fn stamp(&self) -> &str {
         self.restore_id.split('-').next().unwrap_or_default()
     }
 
-    /// What to do about it, from the control machine.
+    /// Returns the commands to run on the control node to resolve the fence.
     pub fn advice(&self) -> String {
         match self.operation {
             Operation::Superseded => {
-                "`k3sup-rs restore --resume` moves its old data aside, where it is \
-                kept, and lets it join the restored cluster"
+                "`k3sup-rs restore --resume` moves its old data aside as a backup and \
+                     joins it to the restored cluster"
                     .to_owned()
             }
-            Operation::Rollback => "`k3sup-rs restore --rollback` goes on with it".to_owned(),
+            Operation::Rollback => "`k3sup-rs restore --rollback` continues it".to_owned(),
             Operation::Restore | Operation::Recover => {
-                "`k3sup-rs restore --resume` goes on with it, \
-                `k3sup-rs restore --rollback` brings back what was there before"
+                "`k3sup-rs restore --resume` continues it, `k3sup-rs restore --rollback` \
+                     returns to the previous state"
                     .to_owned()
             }
         }
     }
 
-    /// Whether the node must not start.
+    /// Returns whether the node must not start.
     pub fn is_closed(&self) -> bool {
         self.stage == Stage::Closed
     }
 
-    /// Whether the node may start.
+    /// Returns whether the node may start.
     pub fn is_open(&self) -> bool {
         self.stage == Stage::Open
     }
 }
 
-/// Where the fence is, under a data directory.
+/// The path of the fence file, relative to the data directory.
 pub const FENCE: &str = "server/fence.json";
 
-/// What a reset leaves in the store that it made on a K3s server, under its data directory: it goes where
-/// the store goes.
+/// The path of the marker that a reset leaves on a K3s server, relative to the data directory. The
+/// marker is inside the new store, so it moves with the store.
 pub const K3S_MARK: &str = "server/db/etcd/k3sup-reset.json";
 
 /// The content of [`K3S_MARK`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K3sMark {
-    /// Which restore or recovery.
+    /// The ID of the restore or recovery.
     pub restore_id: String,
 }
 
-/// Where what is known of the last restore stays, under a data directory: the fence as it last was.
+/// The path of the record of the last restore, relative to the data directory. The file holds the
+/// final state of the fence.
 pub const RESTORED: &str = "server/restored.json";
 
-/// The name under `server/db` that a store's old directory gets.
+/// Returns the name under `server/db` to which a store's old directory is moved.
 pub fn aside(stamp: &str) -> String {
     format!("etcd-old-{stamp}")
 }

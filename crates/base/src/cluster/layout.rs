@@ -1,61 +1,61 @@
-//! Names and paths of what is provisioned, for each distribution and for lab hosts.
+//! The names and paths of provisioned files and services, for each distribution and for lab hosts.
 
 use serde::{Deserialize, Serialize};
 
 use super::k3s::installed::Installed;
 use crate::protocol::Facts;
 
-/// What is provisioned.
+/// The distribution to provision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Distribution {
-    /// This binary's own node.
+    /// The node built into this binary.
     #[default]
     Embedded,
     /// Real K3s.
     K3s,
 }
 
-/// What a host is for.
+/// The role of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Member of the store, control plane.
+    /// A store member and control-plane node.
     Server,
-    /// Runs work.
+    /// A worker node.
     Agent,
-    /// Runs the load balancer.
+    /// A host that runs the load balancer.
     LoadBalancer,
 }
 
-/// Where things are on a host.
+/// The locations of a node's files on a host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// Directory of binaries and of what belongs beside them.
+    /// The directory of binaries and their companion files.
     pub bin_dir: String,
     /// The node's binary.
     pub binary: String,
-    /// Directory of configuration.
+    /// The configuration directory.
     pub config_dir: String,
     /// The node's configuration file.
     pub config_file: String,
-    /// The file with the token the node starts with.
+    /// The file that holds the token with which the node starts.
     pub token_file: String,
     /// The node's data directory.
     pub data_dir: String,
-    /// Directory of service definitions.
+    /// The directory of service definitions.
     pub unit_dir: String,
-    /// The definition of its service.
+    /// The node's service definition.
     pub unit_file: String,
-    /// What the service has in its environment; 0600, for values may be secret.
+    /// The service's environment file. Its mode is 0600 because values may be secret.
     pub env_file: String,
     /// Service name.
     pub service: String,
 }
 
 impl Layout {
-    /// Paths for `distribution` and `role`; `lab_root` is the lab host's own directory, under
-    /// which the same tree is made.
+    /// Returns the paths for `distribution` and `role`. For a lab host, `lab_root` is the directory
+    /// under which the same tree is created.
     pub fn new(distribution: Distribution, role: Role, lab_root: Option<&str>) -> Self {
         let name = match distribution {
             Distribution::Embedded => "k3sup",
@@ -86,7 +86,8 @@ impl Layout {
         }
     }
 
-    /// Paths on a host that was looked at. A K3s that somebody else installed stays where it is.
+    /// Returns the paths on an inspected host. A K3s installed by another tool keeps its existing
+    /// paths.
     pub fn on_host(distribution: Distribution, role: Role, facts: &Facts) -> Self {
         let layout = Self::new(distribution, role, facts.lab_root.as_deref());
         let layout = layout.managed_by(&facts.service_manager);
@@ -113,8 +114,8 @@ impl Layout {
         self
     }
 
-    /// The same for a host whose services `manager` runs, as facts name it: OpenRC keeps them
-    /// elsewhere than systemd, as K3s's `install.sh` does.
+    /// Adjusts the paths for the service `manager`, as named in the facts. OpenRC uses different
+    /// paths from systemd, as in K3s's `install.sh`.
     pub fn managed_by(mut self, manager: &str) -> Self {
         if manager == "openrc" {
             "/etc/init.d".clone_into(&mut self.unit_dir);
@@ -124,7 +125,8 @@ impl Layout {
         self
     }
 
-    /// How the K3s node called `name` is asked, with the credentials that it has on its own disk.
+    /// Returns the parameters for querying the K3s node `name` with the credentials on its own
+    /// disk.
     pub fn k3s_node(&self, role: Role, name: &str) -> K3sNode {
         let is_server = role != Role::Agent;
         K3sNode {
@@ -143,37 +145,39 @@ impl Layout {
     }
 }
 
-/// The K3s on a host that somebody else installed for this role: its files are left to it.
+/// Returns the host's K3s installation for this role if another tool installed it. Its files are
+/// left as they are.
 pub fn kept(distribution: Distribution, role: Role, facts: &Facts) -> Option<&Installed> {
     let mut of_role = facts.k3s.iter().filter(|installed| installed.role() == role);
     of_role.next().filter(|first| distribution == Distribution::K3s && !first.is_own)
 }
 
-/// How a host's K3s node is asked about itself and its cluster: by `k3s kubectl` on that host.
+/// The parameters for querying a K3s node about itself and its cluster, using `k3s kubectl` on its
+/// host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct K3sNode {
     /// The K3s binary.
     pub binary: String,
-    /// Its data directory.
+    /// The K3s data directory.
     pub data_dir: String,
-    /// The credentials to ask with: a server's administrator, an agent's kubelet.
+    /// The kubeconfig to use: the administrator's on a server, the kubelet's on an agent.
     pub kubeconfig: String,
     /// The node's name.
     pub name: String,
-    /// A server may see all nodes, an agent only its own.
+    /// Whether the node is a server. A server can see all nodes, an agent only itself.
     pub is_server: bool,
-    /// It is a node of the cluster itself; a server with `disable-agent` is none.
+    /// Whether the host is itself a Kubernetes node. A server with `disable-agent` is not.
     pub has_kubelet: bool,
-    /// What it does, if it is a server.
+    /// The components that the node runs, if it is a server.
     pub duties: Duties,
 }
 
-/// What a server of K3s's does: both, unless the cluster has servers for each.
+/// The components that a K3s server runs: both, unless the cluster has dedicated servers for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Duties {
-    /// It is a member of the store. Only members count for a quorum.
+    /// Whether the server is a member of the store. Only members count toward the quorum.
     pub store: bool,
-    /// It runs the API server and what belongs to it.
+    /// Whether the server runs the API server and the other control-plane components.
     pub api: bool,
 }
 

@@ -1,5 +1,5 @@
-//! What high availability means: quorum arithmetic, bootstrap or join, names and paths,
-//! and what is right and wrong with hosts and clusters.
+//! High-availability logic: quorum arithmetic, the bootstrap-or-join decision, names and paths, and
+//! health checks for hosts and clusters.
 //!
 //! Pure: no I/O, no clock, no randomness.
 
@@ -18,5 +18,5 @@ pub mod safety;
 pub mod snapshots;
 pub mod view;
 
-/// A member's number. Never 0 and never used again once its member was removed.
+/// A member ID. It is never 0 and is never reused after its member is removed.
 pub type MemberId = u64;

@@ -1,11 +1,12 @@
 //! Quorum arithmetic: how many voters must agree, and how many may fail. Pure.
 
-/// How many of `voters` form a quorum: more than half.
+/// Returns the quorum size for `voters`: more than half.
 pub const fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// How many more voters may fail while the rest is still a quorum; `None` when there is none now.
+/// Returns how many more voters can fail without losing quorum, or `None` if there is no quorum
+/// now.
 pub const fn survives(voters: usize, healthy: usize) -> Option<usize> {
     if voters == 0 { None } else { healthy.checked_sub(quorum(voters)) }
 }

@@ -1,17 +1,17 @@
-//! What must not be done: named findings over a plan or a step of it. Pure.
+//! Safety rules, and the findings that report their violation by a plan or a step. Performs no I/O.
 
 use std::fmt;
 
 use super::quorum::{quorum, survives};
 use super::view::ClusterView;
 
-/// Which rule a finding is about.
+/// The safety rule that a finding refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rule {
     /// Hosts hold data of different clusters.
     TwoClusters,
-    /// A host that cannot be seen may hold the cluster's data.
+    /// An unreachable host may hold the cluster's data.
     MayHaveData,
     /// Fewer healthy voters than a quorum.
     QuorumLost,
@@ -27,16 +27,16 @@ pub enum Rule {
     LeftOut,
     /// A host has data that cannot be taken over.
     UnsupportedData,
-    /// A server with a store of its own shall use an external one.
+    /// A server with a local store is configured to use an external one.
     TwoDatastores,
-    /// One server alone survives no failure.
+    /// A single server cannot survive any failure.
     SingleServer,
-    /// A version may not follow another.
+    /// A version change is not allowed.
     VersionSkew,
 }
 
 impl Rule {
-    /// Whether a finding of this rule stops the run; the others only warn.
+    /// Returns whether a finding of this rule stops the run. The other rules only warn.
     pub const fn refuses(self) -> bool {
         !matches!(
             self,
@@ -44,7 +44,7 @@ impl Rule {
         )
     }
 
-    /// Its name, as it is printed and documented.
+    /// Returns the rule's name, as printed and documented.
     pub const fn name(self) -> &'static str {
         match self {
             Self::TwoClusters => "two-clusters",
@@ -63,24 +63,24 @@ impl Rule {
     }
 }
 
-/// What a safety check has to say.
+/// The result of a failed safety check.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SafetyFinding {
     /// The rule.
     pub rule: Rule,
-    /// What is unsafe and why, with the arithmetic and the hosts.
+    /// A description of the risk, with the voter counts and the hosts.
     pub message: String,
-    /// What would make it safe.
+    /// Advice on making the operation safe.
     pub hint: Option<String>,
 }
 
 impl SafetyFinding {
-    /// A finding without advice.
+    /// Creates a finding without a hint.
     pub fn new(rule: Rule, message: impl Into<String>) -> Self {
         Self { rule, message: message.into(), hint: None }
     }
 
-    /// Adds advice.
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
@@ -93,8 +93,8 @@ impl fmt::Display for SafetyFinding {
     }
 }
 
-/// Whether the member of `node` may be stopped or restarted now without costing quorum. A single
-/// voter may: there is no quorum to keep, and a restart is the only way to change it.
+/// Checks that the member of `node` can be stopped or restarted now without losing quorum. A single
+/// voter always can: there is no quorum to preserve, and a restart is the only way to change it.
 pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
     let voters: Vec<_> = view.members.iter().filter(|member| member.voter).collect();
     let healthy = voters.iter().filter(|member| member.healthy).count();
@@ -119,7 +119,7 @@ pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
     }
 }
 
-/// The node's name in a member's name, which is `<node>-<8 hex digits>` as in K3s.
+/// Returns the node name from a member name, which has the form `<node>-<8 hex digits>` as in K3s.
 pub fn node_of(member_name: &str) -> &str {
     match member_name.rsplit_once('-') {
         Some((node, suffix)) if suffix.len() == 8 => node,

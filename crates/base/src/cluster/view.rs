@@ -1,46 +1,47 @@
-//! The cluster as a node tells it: the value behind `status`, `nodes` and every safety check.
+//! The cluster state as reported by a node. `status`, `nodes` and every safety check are based on
+//! it.
 //!
-//! The node's supervisor serves it as JSON at `/v1-k3sup/status`; the executor reads it there. The two may
-//! be of different versions: what one does not say the other takes as not known, and what it does not
-//! know it passes over.
+//! The node's supervisor serves it as JSON at `/v1-k3sup/status`, where the executor reads it. The
+//! two may have different versions: missing fields are treated as unknown, and unknown fields are
+//! ignored.
 
 use serde::{Deserialize, Serialize};
 
 use super::snapshots::SnapshotStanding;
 
-/// What a data directory says about the member it belongs to, read without a running node.
+/// The member information in a data directory, read without a running node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskView {
-    /// Cluster number, hex.
+    /// The cluster ID in hex.
     pub cluster_id: String,
-    /// Member number, hex.
+    /// The member ID in hex.
     pub member_id: String,
     /// Member name (`<node>-<8 hex>`).
     pub member_name: String,
-    /// The member was removed from its cluster (K3s's tombstone).
+    /// Whether the member was removed from its cluster (K3s's tombstone).
     pub removed: bool,
-    /// `sha256` of the cluster's CA as the token has it, if the CA is on disk.
+    /// The SHA-256 of the cluster's CA, as in the token, if the CA is on disk.
     pub ca_hash: Option<String>,
-    /// What the data is in.
+    /// The kind of datastore.
     pub datastore: Datastore,
-    /// The restore or reset that made this member.
+    /// The restore or reset that created this member.
     #[serde(default)]
     pub restore_id: Option<String>,
-    /// Clusters that its cluster took the place of, hex.
+    /// The hex IDs of the clusters that this cluster superseded.
     #[serde(default)]
     pub supersedes: Vec<String>,
 }
 
-/// What keeps a server's data.
+/// The kind of datastore that holds a server's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Datastore {
     /// A member of the replicated store.
     #[default]
     Etcd,
-    /// K3s's file for a single server, which becomes a store by `cluster-init`.
+    /// K3s's single-server database, which `cluster-init` migrates into a replicated store.
     Sqlite,
-    /// What K3s had before 1.19, from which no way leads to etcd.
+    /// The datastore of K3s before 1.19, which cannot be migrated to etcd.
     Dqlite,
 }
 
@@ -48,22 +49,22 @@ pub enum Datastore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterView {
-    /// Cluster number, hex.
+    /// The cluster ID in hex.
     pub cluster_id: String,
-    /// The answering member's number, hex; empty on an agent.
+    /// The responding member's ID in hex; empty on an agent.
     pub member_id: String,
-    /// The answering node's name.
+    /// The responding node's name.
     pub node_name: String,
-    /// The answering node is ready to serve: a voter that sees a leader and has caught up, or an
-    /// agent that is registered and reaches a server.
+    /// Whether the responding node is ready: a voter that sees a leader and has caught up, or an
+    /// agent that is registered and can reach a server.
     pub ready: bool,
-    /// Why it is not ready.
+    /// The reason that the node is not ready.
     pub not_ready_reason: Option<String>,
     /// Current term.
     pub term: u64,
-    /// The leader's number, hex, if one is known and a quorum still acknowledges it.
+    /// The leader's ID in hex, if a leader is known and a quorum still acknowledges it.
     pub leader_id: Option<String>,
-    /// `sha256` of the cluster's CA, as the token has it.
+    /// The SHA-256 of the cluster's CA, as in the token.
     pub ca_hash: String,
     /// The members.
     pub members: Vec<MemberView>,
@@ -73,9 +74,9 @@ pub struct ClusterView {
     pub revision: i64,
     /// This member's certificates.
     pub certificates: Vec<CertificateView>,
-    /// Alarms that stand, in words.
+    /// Descriptions of the active alarms.
     pub alarms: Vec<String>,
-    /// How the snapshots of the servers stand that told.
+    /// The snapshot status of each server that reported one.
     #[serde(default)]
     pub snapshots: Vec<SnapshotStanding>,
 }
@@ -84,23 +85,23 @@ pub struct ClusterView {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberView {
-    /// Number, hex.
+    /// The member ID in hex.
     pub id: String,
-    /// Name (`<node>-<8 hex>`); empty until it started.
+    /// The member name (`<node>-<8 hex>`); empty until the member has started.
     pub name: String,
     /// Peer URLs.
     pub peer_urls: Vec<String>,
     /// Client URLs.
     pub client_urls: Vec<String>,
-    /// It votes.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// It answers (asked by the node that gives this view).
+    /// Whether the member responds to the node that produced this view.
     pub healthy: bool,
-    /// How many log entries it is behind the leader, when known.
+    /// The number of log entries that the member is behind the leader, if known.
     pub lag: Option<u64>,
-    /// Size of its store in bytes, when known.
+    /// The size of the member's store in bytes, if known.
     pub db_bytes: Option<u64>,
-    /// Version of its binary, when known.
+    /// The version of the member's binary, if known.
     pub version: Option<String>,
     /// etcd's ID of a K3s member in hex, when known. For K3s, `id` holds the member's name.
     pub etcd_id: Option<String>,
@@ -122,15 +123,15 @@ pub struct NodeView {
     pub name: String,
     /// `control-plane,etcd`, or empty for an agent.
     pub roles: Vec<String>,
-    /// It sent a heartbeat lately.
+    /// Whether the node sent a heartbeat recently.
     pub ready: bool,
-    /// Version of its binary.
+    /// The version of the node's binary.
     pub version: String,
-    /// Its address in the cluster.
+    /// The node's address in the cluster.
     pub internal_ip: String,
-    /// When it registered, seconds since 1970.
+    /// The registration time, in seconds since the Unix epoch.
     pub created_unix_s: u64,
-    /// Its last heartbeat, seconds since 1970.
+    /// The time of the last heartbeat, in seconds since the Unix epoch.
     pub heartbeat_unix_s: u64,
     /// `/etc/os-release`'s pretty name.
     pub os_image: String,
@@ -152,6 +153,6 @@ pub struct CertificateView {
     pub subject: String,
     /// Issuer's common name.
     pub issuer: String,
-    /// End of validity, seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub not_after_unix_s: u64,
 }

@@ -1,4 +1,5 @@
-//! A CA and the certificates it signs. ECDSA P-256, CAs for ten years, leaves for one.
+//! Certificate authorities and the certificates that they issue. Keys are ECDSA P-256; CAs are
+//! valid for ten years and leaves for one.
 
 use std::net::IpAddr;
 
@@ -11,14 +12,14 @@ use time::{Duration, OffsetDateTime};
 use super::PkiError;
 use crate::secret::Secret;
 
-/// How long a CA is valid: K3s's ten years.
+/// The validity of a CA: ten years, as in K3s.
 const AUTHORITY_DAYS: i64 = 3650;
 
-/// How long a leaf is valid: K3s's 365 days.
+/// The validity of a leaf certificate: 365 days, as in K3s.
 pub const LEAF_DAYS: i64 = 365;
 
-/// Certificates begin this long before they are made, so that a host whose clock is a little
-/// behind accepts them.
+/// The amount by which certificates are backdated, so that a host whose clock is slightly behind
+/// accepts them.
 const BACKDATE: Duration = Duration::hours(1);
 
 /// A certificate with its key, both PEM.
@@ -26,31 +27,31 @@ const BACKDATE: Duration = Duration::hours(1);
 pub struct KeyPairPem {
     /// The certificate.
     pub certificate: String,
-    /// Its private key.
+    /// The private key.
     pub key: Secret,
 }
 
-/// What a leaf may be used for.
+/// The permitted use of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Answer.
+    /// Server authentication.
     Server,
-    /// Ask.
+    /// Client authentication.
     Client,
-    /// Both: members answer and ask one another.
+    /// Both, because members act as server and client to each other.
     Peer,
 }
 
-/// What a leaf says.
+/// The contents of a leaf certificate.
 #[derive(Clone, Debug)]
 pub struct Leaf {
     /// Subject's common name.
     pub common_name: String,
     /// Subject's organisations: K3s's groups, for example `system:masters`.
     pub organization: Option<String>,
-    /// Host names and addresses it is valid for.
+    /// The host names and addresses that the certificate is valid for.
     pub sans: Vec<String>,
-    /// What for.
+    /// The permitted use.
     pub purpose: Purpose,
 }
 
@@ -61,8 +62,8 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new one. The name gets the time as K3s's does (`k3sup-server-ca@1700000000`), so that
-    /// two clusters' CAs are told apart by eye.
+    /// Creates a new CA. As in K3s, the name includes the time (`k3sup-server-ca@1700000000`), so
+    /// that the CAs of two clusters are easy to tell apart.
     pub fn create(name: &str) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
         let certificate = authority(name)?.self_signed(&key)?.pem();
@@ -70,32 +71,32 @@ impl Authority {
         Ok(Self { pair: KeyPairPem { certificate, key } })
     }
 
-    /// Takes one that was made before.
+    /// Loads an existing CA.
     pub fn from_pem(pair: KeyPairPem) -> Result<Self, PkiError> {
         let authority = Self { pair };
         authority.issuer()?;
         Ok(authority)
     }
 
-    /// Certificate and key.
+    /// Returns the certificate and key.
     pub fn pair(&self) -> &KeyPairPem {
         &self.pair
     }
 
-    /// The certificate.
+    /// Returns the certificate.
     pub fn certificate(&self) -> &str {
         &self.pair.certificate
     }
 
-    /// Makes a key and a certificate for it.
+    /// Generates a key and issues a certificate for it.
     pub fn issue(&self, leaf: &Leaf) -> Result<KeyPairPem, PkiError> {
         let key = KeyPair::generate()?;
         let certificate = self.sign(leaf, &key)?;
         Ok(KeyPairPem { certificate, key: Secret::new(key.serialize_pem()) })
     }
 
-    /// Makes a certificate for a key that stays where it was made. `public_key` is PEM
-    /// (`BEGIN PUBLIC KEY`). What the certificate says is the caller's choice alone.
+    /// Issues a certificate for a key that was generated elsewhere. `public_key` is PEM
+    /// (`BEGIN PUBLIC KEY`). The contents of the certificate come only from `leaf`.
     pub fn issue_for_public_key(&self, leaf: &Leaf, public_key: &str) -> Result<String, PkiError> {
         self.sign(leaf, &SubjectPublicKeyInfo::from_pem(public_key)?)
     }
@@ -127,7 +128,7 @@ impl Authority {
     }
 }
 
-/// What the certificate of a new CA says.
+/// Returns the certificate parameters of a new CA.
 pub(super) fn authority(name: &str) -> Result<CertificateParams, PkiError> {
     let now = now()?;
     let mut params = CertificateParams::default();
@@ -143,18 +144,19 @@ pub(super) fn authority(name: &str) -> Result<CertificateParams, PkiError> {
     Ok(params)
 }
 
-/// A fresh key with the PEM of its public half, for [`Authority::issue_for_public_key`].
+/// Generates a private key and returns it with its public key as PEM, for
+/// [`Authority::issue_for_public_key`].
 pub fn fresh_key() -> Result<(Secret, String), PkiError> {
     let key = KeyPair::generate()?;
     Ok((Secret::new(key.serialize_pem()), key.public_key_pem()))
 }
 
-/// The public half of a private key, both PEM.
+/// Returns the public key of a private key, both as PEM.
 pub fn public_key(key: &Secret) -> Result<String, PkiError> {
     Ok(KeyPair::from_pem(key.expose())?.public_key_pem())
 }
 
-/// An address or a host name.
+/// Parses an IP address or a host name as a subject alternative name.
 fn san(name: &str) -> Result<SanType, PkiError> {
     Ok(match name.parse::<IpAddr>() {
         Ok(address) => SanType::IpAddress(address),
@@ -171,8 +173,9 @@ fn subject(common_name: &str, organization: Option<&str>) -> DistinguishedName {
     name
 }
 
-/// Now, unless the clock was plainly never set: K3s refuses anything before 1980.
+/// Returns the current time. Fails if the clock was evidently never set; like K3s, it rejects any
+/// time before 1980.
 fn now() -> Result<OffsetDateTime, PkiError> {
     let now = OffsetDateTime::now_utc();
-    if now.year() < 1980 { Err(PkiError::Clock(format!("it is {now}"))) } else { Ok(now) }
+    if now.year() < 1980 { Err(PkiError::Clock(format!("the current time is {now}"))) } else { Ok(now) }
 }

@@ -1,4 +1,5 @@
-//! Private files: born 0600 in directories of 0700, replaced whole, wider modes corrected.
+//! Private files: created with mode 0600 in 0700 directories and replaced atomically. Looser modes
+//! are tightened.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -11,16 +12,16 @@ pub(crate) const FILE_MODE: u32 = 0o600;
 /// Permission bits of a private directory.
 pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 
-/// Makes `path` and missing parents, all 0700; an existing `path` that others may enter is
-/// corrected. Existing parents stay as they are.
+/// Creates `path` and any missing parents with mode 0700. The mode of an existing `path` is
+/// tightened; existing parents are left unchanged.
 pub fn private_directory(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     named(path, DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path))?;
-    // A power cut must not take the way to what will be written there.
+    // Sync the parents, so that the new directories survive a power loss.
     for above in missing.into_iter().filter_map(Path::parent) {
         let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
-        // One that this user may not read was not made here.
+        // A parent that this user cannot read was not created here.
         if let Ok(directory) = File::open(above) {
             named(above, directory.sync_all())?;
         }
@@ -28,8 +29,9 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
     narrow(path, DIRECTORY_MODE)
 }
 
-/// Takes from `path` what group and others may do. Fails when that is not possible, for example
-/// because another user owns it: a key that others can read is not used.
+/// Restricts the permissions of `path` to `mode` if group or others have more. Fails if that is not
+/// possible, for example because another user owns the file: a key that others can read must not be
+/// used.
 pub fn narrow(path: &Path, mode: u32) -> io::Result<()> {
     let found = named(path, fs::metadata(path))?.mode() & 0o777;
     let for_others = found & !mode & 0o077;
@@ -39,9 +41,9 @@ pub fn narrow(path: &Path, mode: u32) -> io::Result<()> {
     named(path, fs::set_permissions(path, Permissions::from_mode(found & mode)))
 }
 
-/// Writes a file so that a reader sees the old content or the new, never a part: temporary file of
-/// mode `mode` in the same directory, fsync, rename, fsync of the directory. A file that is as it
-/// should be is left alone, so that a node also starts on a disk that is full.
+/// Writes a file atomically: temporary file with `mode` in the same directory, fsync, rename, fsync
+/// of the directory. A file that is already up to date is not rewritten, so that a node can start
+/// on a full disk.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     if is_as_wanted(path, content, mode) {
         return Ok(());
@@ -49,7 +51,7 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let parent = path.parent().unwrap_or(Path::new("."));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = parent.join(format!(".{name}.{}.tmp", std::process::id()));
-    // Left over from a process of the same number that died here.
+    // Remove a leftover from a crashed process with the same PID.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return named(&temporary, Err(error));
@@ -65,7 +67,7 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         File::open(parent)?.sync_all()
     })();
     if written.is_err() {
-        // The first error is the one to tell.
+        // Report the original error, not a cleanup failure.
         let _ = fs::remove_file(&temporary);
     }
     named(path, written)
@@ -81,12 +83,12 @@ fn is_as_wanted(path: &Path, content: &[u8], mode: u32) -> bool {
         && fs::read(path).is_ok_and(|found| found == content)
 }
 
-/// [`write()`] with mode 0600.
+/// Calls [`write()`] with mode 0600.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, FILE_MODE)
 }
 
-/// Reads a private file, correcting its mode first; `None` when it is not there.
+/// Tightens a private file's mode and reads it. Returns `None` if the file does not exist.
 pub fn read_private(path: &Path) -> io::Result<Option<String>> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -96,7 +98,7 @@ pub fn read_private(path: &Path) -> io::Result<Option<String>> {
     named(path, fs::read_to_string(path)).map(Some)
 }
 
-/// The path in front of what failed.
+/// Prefixes an error with the path.
 fn named<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
     result.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }

@@ -1,11 +1,11 @@
-//! Reads what a certificate says: subject, issuer, names, end of validity.
+//! Reads a certificate's subject, issuer, names and expiry.
 
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::PkiError;
 
-/// What a certificate says.
+/// The parsed fields of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// Subject's common name.
@@ -16,17 +16,17 @@ pub struct Facts {
     pub issuer: String,
     /// Host names and addresses, sorted.
     pub sans: Vec<String>,
-    /// End of validity, seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub not_after_unix_s: u64,
 }
 
 impl Facts {
-    /// Reads the first certificate of a PEM text.
+    /// Parses the first certificate in a PEM string.
     pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
         Self::from_der(&first_der(pem)?)
     }
 
-    /// Reads a certificate as TLS gives it.
+    /// Parses a DER certificate, as received over TLS.
     pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
         let (_, certificate) =
             X509Certificate::from_der(der).map_err(|error| PkiError::Read(error.to_string()))?;
@@ -51,13 +51,14 @@ impl Facts {
         })
     }
 
-    /// Whole days that are left at `now_unix_s`; 0 when it is over.
+    /// Returns the whole days of validity left at `now_unix_s`, or 0 if the certificate has
+    /// expired.
     pub fn days_left(&self, now_unix_s: u64) -> u64 {
         self.not_after_unix_s.saturating_sub(now_unix_s) / 86_400
     }
 }
 
-/// The DER of the first certificate in a PEM text.
+/// Returns the DER encoding of the first certificate in a PEM string.
 pub fn first_der(pem: &str) -> Result<Vec<u8>, PkiError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes())
         .map_err(|error| PkiError::Read(error.to_string()))?;

@@ -1,8 +1,9 @@
-//! Certificates, the cluster's CAs and tokens.
+//! Certificates, the cluster's CAs, and tokens.
 //!
-//! Three CAs, as K3s has them: `server-ca` signs what clients verify (its hash is in the token),
-//! `client-ca` signs who may ask, `peer-ca` signs members. Knows nothing of joining, of the store
-//! and of the network; the file names under `<data-dir>/server/tls` are K3s's where it has one.
+//! There are three CAs, as in K3s: `server-ca` signs the certificates that clients verify (its hash
+//! is in the token), `client-ca` signs client certificates, and `peer-ca` signs member
+//! certificates. This module is independent of joining, the store and the network. File names under
+//! `<data-dir>/server/tls` match K3s's wherever K3s has an equivalent.
 
 pub mod authority;
 pub mod files;
@@ -21,16 +22,16 @@ pub use authority::{Authority, KeyPairPem, Leaf, Purpose};
 pub use token::{Token, TokenError};
 pub use tree::{Tree, TreeError};
 
-/// Why a certificate could not be made or read.
+/// An error from creating or reading a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    /// Making or signing it failed.
-    #[error("cannot make a certificate: {0}")]
+    /// Generation or signing failed.
+    #[error("cannot create a certificate: {0}")]
     Make(#[from] rcgen::Error),
-    /// It is not PEM, or not a certificate.
+    /// The input is not PEM, or not a certificate.
     #[error("cannot read a certificate: {0}")]
     Read(String),
-    /// TLS refuses it.
+    /// The TLS library rejected the certificate.
     #[error("TLS refuses the certificate: {0}")]
     Tls(#[from] rustls::Error),
     /// The verifier cannot be built.

@@ -1,9 +1,9 @@
-//! The files of a CA roll-over, under `<data-dir>/server/tls`.
+//! The files of a CA rollover, under `<data-dir>/server/tls`.
 //!
-//! `next/` has the CAs that are to come, `previous/` the certificates (no keys) of those that were.
-//! Which of them are there says how far the roll-over is: `next` alone: both are believed, the old
-//! ones sign; `previous` alone: both are believed, the new ones sign. Both at once: a crash in the
-//! middle of the exchange, which [`Tree::finish_exchange`] ends. All three steps are atomic.
+//! `next/` holds the upcoming CAs, and `previous/` the certificates (without keys) of the old ones.
+//! Their presence encodes the stage. With only `next`, both sets are trusted and the old one signs.
+//! With only `previous`, both are trusted and the new one signs. Both together indicate a crash
+//! during the switch, which [`Tree::finish_exchange`] completes. All three steps are atomic.
 
 use std::fs;
 use std::io;
@@ -12,24 +12,24 @@ use std::path::Path;
 use super::files;
 use super::tree::{Authorities, CLIENT_CA, PEER_CA, SERVER_CA, Tree, TreeError};
 
-/// PEM texts of the CAs that are believed, the one that signs first.
+/// The PEM bundles of the trusted CAs, with the signing CA first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Believed {
-    /// For servers' certificates.
+    /// The CAs for server certificates.
     pub server: String,
-    /// For clients'.
+    /// The CAs for client certificates.
     pub client: String,
-    /// For members'.
+    /// The CAs for member certificates.
     pub peer: String,
 }
 
 impl Tree {
-    /// The CAs that are to come.
+    /// Returns the upcoming CAs.
     pub fn next(&self) -> Result<Option<Authorities>, TreeError> {
         self.beside("next").authorities()
     }
 
-    /// The certificates of the CAs that were: server, client, peer.
+    /// Returns the certificates of the previous CAs: server, client and peer.
     pub fn previous(&self) -> io::Result<Option<[String; 3]>> {
         let tree = self.beside("previous");
         if !tree.root().exists() {
@@ -39,7 +39,7 @@ impl Tree {
         Ok(Some([read(SERVER_CA)?, read(CLIENT_CA)?, read(PEER_CA)?]))
     }
 
-    /// Keeps the CAs that are to come: those given, or new ones.
+    /// Stores the upcoming CAs: the given ones, or newly generated ones.
     pub fn prepare_next(&self, given: Option<&Authorities>) -> Result<(), TreeError> {
         let half = self.beside("next.tmp");
         remove(half.root())?;
@@ -51,7 +51,7 @@ impl Tree {
         Ok(sync(self.root())?)
     }
 
-    /// Makes the CAs that are to come those that sign.
+    /// Makes the upcoming CAs the signing CAs.
     pub fn exchange(&self, current: &Authorities) -> Result<(), TreeError> {
         let half = self.beside("previous.tmp");
         remove(half.root())?;
@@ -67,7 +67,7 @@ impl Tree {
         self.finish_exchange().map(drop)
     }
 
-    /// Ends an exchange that a crash interrupted; whether there was one.
+    /// Completes a switch that a crash interrupted. Returns whether there was one.
     pub fn finish_exchange(&self) -> Result<bool, TreeError> {
         if !self.beside("previous").root().exists() {
             return Ok(false);
@@ -78,7 +78,7 @@ impl Tree {
         Ok(true)
     }
 
-    /// Forgets the CAs that were.
+    /// Deletes the previous CAs.
     pub fn forget_previous(&self) -> io::Result<()> {
         let gone = self.beside("previous.gone");
         remove(gone.root())?;
@@ -87,7 +87,7 @@ impl Tree {
         remove(gone.root())
     }
 
-    /// Whom this server believes, now that `current` sign.
+    /// Returns the CAs that this server trusts while `current` are the signing CAs.
     pub fn believed(&self, current: &Authorities) -> Result<Believed, TreeError> {
         let mut believed = Believed {
             server: current.server.certificate().to_owned(),
@@ -112,7 +112,7 @@ impl Tree {
     }
 }
 
-/// Removes a directory with all in it. Nothing there is fine.
+/// Removes a directory recursively. A missing directory is not an error.
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -142,7 +142,7 @@ mod tests {
         tree.prepare_next(None).unwrap();
         assert_eq!(count(&tree, &old), 2);
         let next = tree.next().unwrap().unwrap();
-        // As after a crash: `previous` is there, and nothing was written over.
+        // Simulate a crash: `previous` exists, and the current CAs were not overwritten.
         tree.exchange(&old).unwrap();
         tree.write_authorities(&old).unwrap();
         tree.prepare_next(Some(&next)).unwrap();

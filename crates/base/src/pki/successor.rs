@@ -1,8 +1,9 @@
-//! The CA that follows one of K3s's own, so that nodes of before and after trust each other.
+//! Creates the successor of a K3s-generated CA, cross-signed so that old and new nodes trust each
+//! other.
 //!
-//! Its file has four certificates, in the order that K3s's manual of `certificate rotate-ca` gives: the CA
-//! that signs, its new root, that root signed by the old root, and the old root. Its key file has the keys
-//! of the first two.
+//! The certificate file has four certificates, in the order given in K3s's `certificate rotate-ca`
+//! documentation: the signing CA, its new root, that root signed by the old root, and the old root.
+//! The key file has the keys of the first two.
 
 use p256::SecretKey;
 use p256::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, LineEnding};
@@ -13,8 +14,9 @@ use super::inspect::first_der;
 use super::{KeyPairPem, PkiError};
 use crate::secret::Secret;
 
-/// The successor of `old`; `kind` is what it signs for: `server`, `etcd-peer`. `None` when the key of its
-/// root is not with it: then somebody else made it, and must make the next one.
+/// Creates the successor of `old`. `kind` is the CA's purpose, such as `server` or `etcd-peer`.
+/// Returns `None` if the root key is not included: the CA is then externally managed, and its
+/// issuer must create the next one.
 pub fn successor(kind: &str, old: &KeyPairPem) -> Result<Option<KeyPairPem>, PkiError> {
     let mut pairs =
         blocks(&old.certificate, "CERTIFICATE").zip(blocks(old.key.expose(), "PRIVATE KEY"));
@@ -25,7 +27,7 @@ pub fn successor(kind: &str, old: &KeyPairPem) -> Result<Option<KeyPairPem>, Pki
     let (root_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
     let mut root = authority(&format!("k3s-{kind}-root"))?;
     let mut signing = authority(&format!("k3s-{kind}-ca"))?;
-    // K3s takes a certificate without it for a root.
+    // K3s treats a certificate without this extension as a root.
     root.use_authority_key_identifier_extension = true;
     signing.use_authority_key_identifier_extension = true;
     let certificates = [
@@ -38,7 +40,7 @@ pub fn successor(kind: &str, old: &KeyPairPem) -> Result<Option<KeyPairPem>, Pki
     Ok(Some(KeyPairPem { certificate: certificates.concat(), key }))
 }
 
-/// The blocks of PEM whose label ends with `label`.
+/// Returns the PEM blocks whose label ends with `label`.
 fn blocks(text: &str, label: &str) -> impl Iterator<Item = String> {
     let end = format!("{label}-----");
     let blocks = text.split("-----BEGIN ").skip(1).map(str::trim_end);
@@ -50,7 +52,7 @@ fn is_root(certificate: &str) -> bool {
     x509_parser::parse_x509_certificate(&der).is_ok_and(|(_, it)| it.subject() == it.issuer())
 }
 
-/// K3s writes keys in the form of SEC 1, which ring does not read.
+/// Parses a private key. K3s writes keys in SEC 1 format, which ring cannot read.
 fn read_key(pem: &Secret) -> Result<KeyPair, PkiError> {
     match SecretKey::from_sec1_pem(pem.expose()) {
         Ok(key) => Ok(KeyPair::from_pem(&key.to_pkcs8_pem(LineEnding::LF).map_err(unreadable)?)?),
@@ -58,14 +60,14 @@ fn read_key(pem: &Secret) -> Result<KeyPair, PkiError> {
     }
 }
 
-/// A key as K3s writes it.
+/// Encodes a key in SEC 1 format, as K3s does.
 fn written(key: &KeyPair) -> Result<Secret, PkiError> {
     let key = SecretKey::from_pkcs8_der(key.serialized_der()).map_err(unreadable)?;
     Ok(Secret::new(key.to_sec1_pem(LineEnding::LF).map_err(unreadable)?.as_str()))
 }
 
 fn unreadable(error: impl std::fmt::Display) -> PkiError {
-    PkiError::Read(format!("its key: {error}"))
+    PkiError::Read(format!("invalid private key: {error}"))
 }
 
 #[cfg(test)]

@@ -202,7 +202,7 @@ fn a_certificate_that_is_replaced_is_shown_by_what_was_built_before() {
     assert_eq!(seen(&server), der(&second.serving.certificate));
 }
 
-/// A certificate that signed itself, for `name`: a CA, as openssl's are.
+/// Returns a self-signed certificate for `name`, marked as a CA like those from openssl.
 fn own(name: &str, not_after: i32) -> KeyPairPem {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -247,7 +247,7 @@ fn a_file_that_is_as_it_should_be_is_left_alone() {
     let path = directory.path().join("file");
     let inode = || std::fs::metadata(&path).unwrap().ino();
     files::write(&path, b"one", 0o600).unwrap();
-    // Kept open, so that its number is not given to another file.
+    // Keep the file open, so that its inode number is not reused.
     let first = (std::fs::File::open(&path).unwrap(), inode());
     files::write(&path, b"one", 0o600).unwrap();
     assert_eq!(inode(), first.1);

@@ -1,4 +1,4 @@
-//! rustls configurations: who answers and who asks. ring, TLS 1.2 and 1.3.
+//! rustls configurations for servers and clients, using ring with TLS 1.2 and 1.3.
 
 use std::sync::Arc;
 
@@ -19,27 +19,27 @@ use super::{KeyPairPem, PkiError};
 /// HTTP/2 and HTTP/1.1, in this order.
 pub const ALPN_HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// What a server asks of those who connect.
+/// The client authentication that a server requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// A certificate of the CA, or the handshake fails.
+    /// The handshake fails without a certificate signed by the CA.
     Required,
-    /// A certificate of the CA, or none: then a token must do.
+    /// A certificate signed by the CA is optional; a client without one needs a token.
     Optional,
 }
 
-/// A certificate and its key as connections show it. It can be replaced while it is in use:
-/// connections made from then on show the new one.
+/// The certificate and key that connections present. They can be replaced while in use: new
+/// connections then present the new certificate.
 #[derive(Debug)]
 pub struct Shown(ArcSwap<CertifiedKey>);
 
 impl Shown {
-    /// Shows `pair`.
+    /// Creates a resolver that presents `pair`.
     pub fn new(pair: &KeyPairPem) -> Result<Arc<Self>, PkiError> {
         Ok(Arc::new(Self(ArcSwap::from_pointee(certified(pair)?))))
     }
 
-    /// Shows `pair` from now on.
+    /// Presents `pair` on all new connections.
     pub fn replace(&self, pair: &KeyPairPem) -> Result<(), PkiError> {
         self.0.store(Arc::new(certified(pair)?));
         Ok(())
@@ -66,7 +66,8 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-/// For who answers with `pair` and believes certificates that `client_ca` (PEM) signed.
+/// Builds a server configuration that presents `pair` and trusts client certificates signed by
+/// `client_ca` (PEM).
 pub fn server(
     pair: &KeyPairPem,
     client_ca: &str,
@@ -76,7 +77,7 @@ pub fn server(
     server_showing(Shown::new(pair)?, client_ca, auth, alpn)
 }
 
-/// As [`server`], with a certificate that may be replaced.
+/// Like [`server`], with a replaceable certificate.
 pub fn server_showing(
     shown: Arc<Shown>,
     client_ca: &str,
@@ -86,8 +87,8 @@ pub fn server_showing(
     server_believing(shown, Roots::new(client_ca)?, auth, alpn)
 }
 
-/// As [`server_showing`], with CAs that may be replaced as well. Sessions are not resumed: who
-/// resumes one is not checked again.
+/// Like [`server_showing`], with replaceable CAs as well. Session resumption is disabled, because a
+/// resumed session is not verified again.
 pub fn server_believing(
     shown: Arc<Shown>,
     roots: Arc<Roots>,
@@ -97,8 +98,8 @@ pub fn server_believing(
     server_speaking(rustls::DEFAULT_VERSIONS, shown, Some((roots, auth)), alpn)
 }
 
-/// As [`server_believing`], with these versions of TLS only. Without `believed` nobody is asked for
-/// a certificate.
+/// Like [`server_believing`], restricted to these TLS versions. If `believed` is `None`, no client
+/// certificate is requested.
 pub fn server_speaking(
     versions: &[&'static SupportedProtocolVersion],
     shown: Arc<Shown>,
@@ -120,8 +121,8 @@ pub fn server_speaking(
     Ok(Arc::new(config))
 }
 
-/// For who asks: believes servers whose certificate `server_ca` (PEM) signed for the name that was
-/// dialled, and shows `pair` when it has one.
+/// Builds a client configuration that trusts server certificates signed by `server_ca` (PEM) for
+/// the dialed name, and presents `pair` if given.
 pub fn client(
     server_ca: &str,
     pair: Option<&KeyPairPem>,
@@ -130,7 +131,7 @@ pub fn client(
     client_showing(server_ca, pair.map(Shown::new).transpose()?, alpn)
 }
 
-/// As [`client`], with a certificate that may be replaced.
+/// Like [`client`], with a replaceable certificate.
 pub fn client_showing(
     server_ca: &str,
     shown: Option<Arc<Shown>>,
@@ -139,7 +140,7 @@ pub fn client_showing(
     client_believing(Roots::new(server_ca)?, shown, alpn)
 }
 
-/// As [`client_showing`], with CAs that may be replaced as well.
+/// Like [`client_showing`], with replaceable CAs as well.
 pub fn client_believing(
     roots: Arc<Roots>,
     shown: Option<Arc<Shown>>,
@@ -148,7 +149,8 @@ pub fn client_believing(
     client_checking(Arc::new(CheckServers(roots)), shown, alpn)
 }
 
-/// As [`client_believing`], without any check of who answers: for who asked for just that.
+/// Like [`client_believing`], but without verifying the server. Only for users who explicitly
+/// request that.
 pub fn client_believing_anybody(
     shown: Option<Arc<Shown>>,
     alpn: &[&[u8]],
@@ -174,8 +176,9 @@ fn client_checking(
     Ok(Arc::new(config))
 }
 
-/// For fetching a CA that is not known yet: believes anybody. Nothing secret may be sent over it,
-/// and what it brings is worth nothing until its hash was compared with the token's.
+/// Builds a client configuration that trusts any server, for fetching an unknown CA. No secret may
+/// be sent over the connection, and the response is untrusted until its hash has been compared with
+/// the token's.
 pub fn client_without_trust() -> Result<Arc<ClientConfig>, PkiError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
@@ -196,7 +199,7 @@ fn certified(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
     Ok(CertifiedKey::from_der(certificates(&pair.certificate)?, key, &provider())?)
 }
 
-/// All certificates of a PEM text; at least one.
+/// Parses all certificates in a PEM string. Fails if there are none.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     let found = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()

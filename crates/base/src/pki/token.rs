@@ -1,13 +1,13 @@
-//! Tokens, in K3s's format: `K10<sha256 of the CA's PEM>::<user>:<password>`, or the password alone.
+//! Tokens in K3s's format: `K10<sha256 of the CA's PEM>::<user>:<password>`, or only the password.
 //!
-//! The texts of errors are K3s's (`pkg/clientaccess/token.go`): people search for them.
+//! The error messages match K3s's (`pkg/clientaccess/token.go`), because users search for them.
 
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::secret::Secret;
 
-/// What a full token begins with.
+/// The prefix of a full token.
 const PREFIX: &str = "K10";
 
 /// Length of a CA hash in hex digits.
@@ -19,41 +19,41 @@ pub const SERVER_USER: &str = "server";
 /// User of a token that admits agents only.
 pub const AGENT_USER: &str = "node";
 
-/// Bytes of chance in a generated password: K3s's 16, written as 32 hex digits.
+/// The number of random bytes in a generated password: 16 as in K3s, written as 32 hex digits.
 const PASSWORD_BYTES: usize = 16;
 
-/// Why a token is refused.
+/// The reason that a token is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Nothing there.
+    /// The token is empty.
     #[error("token must not be empty")]
     Empty,
     /// `K10` without 64 hex digits.
     #[error("invalid token CA hash length")]
     HashLength,
-    /// Anything else that is not a token.
+    /// The token is malformed in another way.
     #[error("invalid token format")]
     Format,
-    /// It has no CA hash, and one is needed.
+    /// The token lacks a required CA hash.
     #[error(
         "failed to normalize server token; must be in format K10<CA-HASH>::<USERNAME>:<PASSWORD>: \
          a token without a CA hash cannot prove which cluster it is for"
     )]
     NoHash,
-    /// The cluster at the other end is not the one the token is for.
+    /// The token belongs to a different cluster than the remote one.
     #[error("token CA hash does not match the Cluster CA certificate hash: {token} != {found}")]
     WrongCa {
-        /// The token's.
+        /// The hash in the token.
         token: String,
-        /// The one that was met.
+        /// The hash of the CA that the server presented.
         found: String,
     },
-    /// Chance could not be had from the system.
+    /// The system's random number generator failed.
     #[error("cannot generate a token: no random numbers from the system")]
     Random,
 }
 
-/// A token, taken apart. `Debug` shows no secret.
+/// A parsed token. `Debug` does not reveal the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     /// SHA-256 of the cluster CA's PEM in lower-case hex; `None` in a short token.
@@ -65,7 +65,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// Takes a token apart. White space around it (a file's last newline) does not count.
+    /// Parses a token. Surrounding whitespace, such as a file's final newline, is ignored.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         if text.is_empty() {
@@ -75,7 +75,7 @@ impl Token {
             return Self::parse_short(text);
         };
         let Some((hash, credentials)) = rest.split_once("::") else {
-            // A password that happens to begin with K10 is a password.
+            // A password that happens to start with K10 is still a short token.
             return if rest.len() >= HASH_DIGITS {
                 Err(TokenError::Format)
             } else {
@@ -108,12 +108,12 @@ impl Token {
         Ok(Self { ca_hash: None, user: user.to_owned(), password: Secret::new(password) })
     }
 
-    /// A full token for the cluster whose CA is `ca_pem`.
+    /// Creates a full token for the cluster whose CA is `ca_pem`.
     pub fn full(ca_pem: &str, user: &str, password: Secret) -> Self {
         Self { ca_hash: Some(ca_hash(ca_pem)), user: user.to_owned(), password }
     }
 
-    /// The token as it is written. Secret.
+    /// Returns the token in its text form, which is secret.
     pub fn text(&self) -> Secret {
         Secret::new(match &self.ca_hash {
             Some(hash) => format!("{PREFIX}{hash}::{}:{}", self.user, self.password.expose()),
@@ -121,7 +121,7 @@ impl Token {
         })
     }
 
-    /// Whether one of the CAs in `pem` is the one this token is for: in a roll-over there are two.
+    /// Checks that the token matches one of the CAs in `pem`. During a rollover there are two.
     pub fn check_any_ca(&self, pem: &str) -> Result<(), TokenError> {
         let mut result = self.check_ca(pem);
         for one in split(pem) {
@@ -132,8 +132,8 @@ impl Token {
         result
     }
 
-    /// Whether `ca_pem` is the CA this token is for. Always asked before anything secret is sent,
-    /// whatever the system's own CAs say.
+    /// Checks that the token matches the CA `ca_pem`. This check always precedes sending a secret,
+    /// regardless of the system trust store.
     pub fn check_ca(&self, ca_pem: &str) -> Result<(), TokenError> {
         let token = self.ca_hash.clone().ok_or(TokenError::NoHash)?;
         let found = ca_hash(ca_pem);
@@ -145,12 +145,12 @@ impl Token {
     }
 }
 
-/// SHA-256 of a CA's PEM in hex: what a full token begins with, and `status` shows.
+/// Returns the SHA-256 of a CA's PEM in hex, as used in a full token and shown by `status`.
 pub fn ca_hash(ca_pem: &str) -> String {
     hex::encode(Sha256::digest(ca_pem.as_bytes()))
 }
 
-/// The certificates of a PEM text, each with its line end: what a CA's hash is made of.
+/// Splits a PEM string into certificates. Each keeps its line ending, which is part of the CA hash.
 pub fn split(pem: &str) -> Vec<&str> {
     const END: &str = "-----END CERTIFICATE-----";
     let (mut found, mut rest) = (Vec::new(), pem);
@@ -166,7 +166,7 @@ pub fn split(pem: &str) -> Vec<&str> {
     found
 }
 
-/// A new password: 128 bits of chance in hex.
+/// Generates a password of 128 random bits, in hex.
 pub fn generate_password() -> Result<Secret, TokenError> {
     let mut bytes = zeroize::Zeroizing::new([0_u8; PASSWORD_BYTES]);
     getrandom::fill(bytes.as_mut_slice()).map_err(|_| TokenError::Random)?;

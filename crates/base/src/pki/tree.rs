@@ -1,4 +1,5 @@
-//! The files under `<data-dir>/server/tls`: CAs that stay, leaves that are renewed at start.
+//! The files under `<data-dir>/server/tls`: long-lived CAs, and leaf certificates that are renewed
+//! at startup.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,31 +12,31 @@ use crate::cluster::MemberId;
 use crate::cluster::view::CertificateView;
 use crate::secret::Secret;
 
-/// A leaf with fewer days left is made anew at start: K3s's `CertificateRenewDays`.
+/// A leaf with fewer days left is reissued at startup (K3s's `CertificateRenewDays`).
 pub const RENEW_DAYS: u64 = 120;
 
-/// Organisation of a certificate that may do everything: Kubernetes' name for it.
+/// The organisation of an administrator's certificate, as named by Kubernetes.
 pub const ADMIN_GROUP: &str = "system:masters";
 
-/// Organisation of a server that asks another.
+/// The organisation of the client certificate that a server uses with other servers.
 pub const SERVER_GROUP: &str = "system:servers";
 
-/// Organisation of an agent.
+/// The organisation of an agent's certificate.
 pub const NODE_GROUP: &str = "system:nodes";
 
-/// What the common name of an agent's certificate begins with; the node's name follows.
+/// The prefix of the common name in an agent's certificate. The node name follows.
 pub const NODE_PREFIX: &str = "system:node:";
 
-/// What the name that proves a member's number ends with.
+/// The suffix of the DNS name that encodes a member ID.
 const MEMBER_DOMAIN: &str = ".member.k3sup";
 
-/// The name in a member's peer certificate that proves its number. Who dials a member expects it,
-/// so that an address that changed hands is noticed.
+/// Returns the name in a member's peer certificate that proves its ID. A peer that dials the member
+/// expects this name, so a reassigned address is detected.
 pub fn member_name_for(id: MemberId) -> String {
     format!("{id:016x}{MEMBER_DOMAIN}")
 }
 
-/// The member's number that a peer certificate proves.
+/// Returns the member ID that a peer certificate proves.
 pub fn member_id_of(facts: &Facts) -> Option<MemberId> {
     facts.sans.iter().find_map(|name| {
         let digits = name.strip_suffix(MEMBER_DOMAIN)?;
@@ -43,24 +44,24 @@ pub fn member_id_of(facts: &Facts) -> Option<MemberId> {
     })
 }
 
-/// Why the tree could not be read or written.
+/// An error from reading or writing the certificate directory.
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
-    /// The file system says no. The path is in the error.
+    /// A file system error. The message includes the path.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// A file does not hold what it should.
+    /// A file has invalid content.
     #[error("{path}: {source}")]
     Content {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: PkiError,
     },
-    /// A certificate could not be made.
+    /// A certificate could not be created.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// Half of a pair is missing.
+    /// The certificate or the key of a pair is missing.
     #[error("{0} is missing; copy it from another server of the cluster, or start with empty data")]
     Missing(PathBuf),
 }
@@ -68,43 +69,43 @@ pub enum TreeError {
 /// The three CAs.
 #[derive(Clone, Debug)]
 pub struct Authorities {
-    /// Signs what clients verify.
+    /// The CA for server certificates.
     pub server: Authority,
-    /// Signs who may ask.
+    /// The CA for client certificates.
     pub client: Authority,
-    /// Signs members.
+    /// The CA for member certificates.
     pub peer: Authority,
 }
 
-/// Whose leaves to make.
+/// The identity for which leaf certificates are issued.
 #[derive(Clone, Debug)]
 pub struct Owner {
     /// The node's name.
     pub node_name: String,
     /// The member's name.
     pub member_name: String,
-    /// The member's number.
+    /// The member ID.
     pub member_id: MemberId,
     /// All names and addresses that clients may use for this server.
     pub sans: Vec<String>,
-    /// The addresses that members use for it.
+    /// The addresses that other members use for this server.
     pub peer_addresses: Vec<String>,
 }
 
-/// The leaves of a server.
+/// The leaf certificates of a server.
 #[derive(Clone, Debug)]
 pub struct Leaves {
-    /// Answers on the client API and the supervisor.
+    /// The serving certificate for the client API and the supervisor.
     pub serving: KeyPairPem,
-    /// Both ways between members.
+    /// The server and client certificate for connections between members.
     pub peer: KeyPairPem,
-    /// The administrator's, for the client bundle.
+    /// The administrator's certificate, for the client bundle.
     pub admin: KeyPairPem,
-    /// Asks other servers' supervisors.
+    /// The client certificate for other servers' supervisors.
     pub supervisor: KeyPairPem,
 }
 
-/// The tree of one data directory.
+/// The certificate files of one data directory.
 #[derive(Clone, Debug)]
 pub struct Tree {
     root: PathBuf,
@@ -119,37 +120,37 @@ const ADMIN: &str = "client-admin";
 const SUPERVISOR: &str = "client-supervisor";
 
 impl Tree {
-    /// The tree under `data_dir`; touches nothing.
+    /// Returns the tree under `data_dir` without accessing the disk.
     pub fn new(data_dir: &Path) -> Self {
         Self { root: data_dir.join("server/tls") }
     }
 
-    /// A tree whose files are in `root` itself.
+    /// Returns a tree whose files are directly in `root`.
     pub(super) fn at(root: PathBuf) -> Self {
         Self { root }
     }
 
-    /// `<data-dir>/server/tls`.
+    /// Returns `<data-dir>/server/tls`.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The CA that clients verify servers with.
+    /// Returns the path of the CA with which clients verify servers.
     pub fn server_ca_path(&self) -> PathBuf {
         self.root.join(format!("{SERVER_CA}.crt"))
     }
 
-    /// All CAs that clients may verify servers with: in the middle of a roll-over there are two.
+    /// Returns the path of the bundle of all trusted server CAs. During a rollover it holds two.
     pub fn believed_path(&self) -> PathBuf {
         self.root.join("server-ca-bundle.crt")
     }
 
-    /// The administrator's certificate and key.
+    /// Returns the paths of the administrator's certificate and key.
     pub fn admin_paths(&self) -> (PathBuf, PathBuf) {
         (self.certificate_path(ADMIN), self.key_path(ADMIN))
     }
 
-    /// Makes the directories 0700 and corrects what others could enter.
+    /// Creates the directories with mode 0700, and tightens the mode of existing ones.
     pub fn prepare(&self) -> io::Result<()> {
         if let Some(server) = self.root.parent() {
             files::private_directory(server)?;
@@ -158,7 +159,7 @@ impl Tree {
         files::private_directory(&self.root.join("etcd"))
     }
 
-    /// The CAs on disk; `None` when there are none at all.
+    /// Reads the CAs from disk. Returns `None` if there are none at all.
     pub fn authorities(&self) -> Result<Option<Authorities>, TreeError> {
         let found = [SERVER_CA, CLIENT_CA, PEER_CA]
             .map(|name| self.certificate_path(name).exists() || self.key_path(name).exists());
@@ -177,7 +178,7 @@ impl Tree {
         }))
     }
 
-    /// Makes new CAs and writes them.
+    /// Generates new CAs and writes them.
     pub fn create_authorities(&self) -> Result<Authorities, TreeError> {
         let authorities = Authorities {
             server: Authority::create("k3sup-server-ca")?,
@@ -188,7 +189,7 @@ impl Tree {
         Ok(authorities)
     }
 
-    /// Writes CAs: those just made, or those of the cluster that is joined.
+    /// Writes CAs, either newly generated or received from the cluster being joined.
     pub fn write_authorities(&self, authorities: &Authorities) -> Result<(), TreeError> {
         self.prepare()?;
         self.write(CLIENT_CA, authorities.client.pair())?;
@@ -196,13 +197,13 @@ impl Tree {
         self.write(SERVER_CA, authorities.server.pair())
     }
 
-    /// The leaves of `owner`: those on disk where they still fit, new ones where a leaf is missing,
-    /// about to expire, from another CA or for other names.
+    /// Returns the leaves of `owner`. A leaf on disk is reused unless it is about to expire, was
+    /// issued by another CA or has other names; otherwise a new one is issued.
     pub fn leaves(&self, authorities: &Authorities, owner: &Owner) -> Result<Leaves, TreeError> {
         self.make_leaves(authorities, owner, false)
     }
 
-    /// New leaves of `owner`, whatever is on disk.
+    /// Issues new leaves for `owner`, regardless of those on disk.
     pub fn new_leaves(
         &self,
         authorities: &Authorities,
@@ -241,7 +242,7 @@ impl Tree {
         Ok(leaves)
     }
 
-    /// What `status` shows of the certificates here.
+    /// Returns the certificate details that `status` shows.
     pub fn views(&self) -> Vec<CertificateView> {
         let names = [SERVER_CA, CLIENT_CA, PEER_CA, SERVING, PEER, ADMIN, SUPERVISOR];
         names
@@ -276,7 +277,7 @@ impl Tree {
         Ok(pair)
     }
 
-    /// The names that K3s's documentation gives to etcdctl.
+    /// Creates symbolic links with the file names that K3s's documentation uses for etcdctl.
     fn link_etcd_names(&self) -> io::Result<()> {
         let links = [
             ("etcd/server-ca.crt", "../server-ca.crt"),
@@ -305,7 +306,8 @@ impl Tree {
             .map(|(certificate, key)| KeyPairPem { certificate, key: Secret::new(key) }))
     }
 
-    /// The key first: a certificate without a key is told from a pair that was never made.
+    /// Writes the key first, so that an interrupted write never leaves a certificate without its
+    /// key.
     fn write(&self, name: &str, pair: &KeyPairPem) -> Result<(), TreeError> {
         files::write_private(&self.key_path(name), pair.key.expose().as_bytes())?;
         files::write_private(&self.certificate_path(name), pair.certificate.as_bytes())?;
@@ -321,7 +323,8 @@ impl Tree {
     }
 }
 
-/// Whether a pair on disk says what `leaf` says, is from `authority` and lasts long enough.
+/// Returns whether a pair on disk matches `leaf`, was issued by `authority` and is not about to
+/// expire.
 fn fits(pair: &KeyPairPem, authority: &Authority, leaf: &Leaf) -> bool {
     let (Ok(facts), Ok(issuer)) =
         (Facts::from_pem(&pair.certificate), Facts::from_pem(authority.certificate()))
@@ -339,7 +342,7 @@ fn fits(pair: &KeyPairPem, authority: &Authority, leaf: &Leaf) -> bool {
             .is_ok_and(|key| facts_key(&pair.certificate, &key))
 }
 
-/// Whether the certificate is for this public key (PEM).
+/// Returns whether the certificate is for this public key (PEM).
 fn facts_key(certificate: &str, public_key: &str) -> bool {
     let (Ok(der), Ok((_, key))) = (
         super::inspect::first_der(certificate),

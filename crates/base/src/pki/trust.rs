@@ -1,8 +1,9 @@
-//! Whom connections believe: the CAs, and how they check a certificate.
+//! The trusted CAs of connections, and certificate verification.
 //!
-//! A server's certificate may itself be named as the CA to believe: what `openssl req -x509` makes, and MinIO's own
-//! generator. It says that it is a CA, and webpki takes no such certificate of a server; Go's clients, K3s's and
-//! etcd's among them, do, and so does this program.
+//! A server's own certificate may be configured as the trusted CA, as with those from
+//! `openssl req -x509` or MinIO's generator. Such a certificate is marked as a CA, and webpki
+//! rejects it as a server certificate. Go clients, including K3s and etcd, accept it, and so does
+//! k3sup-rs.
 
 use std::sync::Arc;
 
@@ -22,15 +23,16 @@ use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 use super::PkiError;
 use super::tls::{ClientAuth, certificates, provider};
 
-/// The CAs that connections believe. They can be replaced while they are in use: connections made
-/// from then on are checked with the new ones.
+/// The CAs that connections trust. They can be replaced while in use: new connections are then
+/// verified with the new CAs.
 #[derive(Debug)]
 pub struct Roots {
     servers: ArcSwap<Servers>,
     clients: ArcSwap<Clients>,
 }
 
-/// Who may answer: what a CA signed, and the certificates that were named themselves.
+/// The trusted servers: those with a CA-signed certificate, and those whose own certificate is
+/// pinned.
 #[derive(Debug)]
 struct Servers {
     signed: Arc<WebPkiServerVerifier>,
@@ -41,7 +43,7 @@ struct Servers {
 struct Clients(Arc<dyn ClientCertVerifier>);
 
 impl Roots {
-    /// Believes what any of the CAs in `pem` signed.
+    /// Trusts certificates signed by any of the CAs in `pem`.
     pub fn new(pem: &str) -> Result<Arc<Self>, PkiError> {
         let (servers, clients) = verifiers(roots(pem)?, certificates(pem)?)?;
         Ok(Arc::new(Self {
@@ -50,7 +52,7 @@ impl Roots {
         }))
     }
 
-    /// Believes what any of the CAs signed that this host believes.
+    /// Trusts certificates signed by any CA in the system trust store.
     pub fn of_this_host() -> Result<Arc<Self>, PkiError> {
         let found = rustls_native_certs::load_native_certs().certs;
         let mut store = RootCertStore::empty();
@@ -62,7 +64,7 @@ impl Roots {
         }))
     }
 
-    /// Believes these from now on.
+    /// Replaces the trusted CAs with those in `pem`.
     pub fn replace(&self, pem: &str) -> Result<(), PkiError> {
         let (servers, clients) = verifiers(roots(pem)?, certificates(pem)?)?;
         self.servers.store(Arc::new(servers));
@@ -82,7 +84,7 @@ fn verifiers(
     Ok((Servers { signed, named }, Clients(clients)))
 }
 
-/// Checks clients with the roots of the moment.
+/// Verifies clients against the current roots.
 #[derive(Debug)]
 pub(super) struct CheckClients {
     pub(super) roots: Arc<Roots>,
@@ -94,7 +96,7 @@ impl ClientCertVerifier for CheckClients {
         self.auth == ClientAuth::Required
     }
 
-    /// None: a client shows what it has.
+    /// Sends no hints, so a client presents whichever certificate it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -131,7 +133,7 @@ impl ClientCertVerifier for CheckClients {
     }
 }
 
-/// Checks servers with the roots of the moment.
+/// Verifies servers against the current roots.
 #[derive(Debug)]
 pub(super) struct CheckServers(pub(super) Arc<Roots>);
 
@@ -185,8 +187,8 @@ impl ServerCertVerifier for CheckServers {
     }
 }
 
-/// Checks the name and the dates of a certificate that is believed as it is. That the server holds its key the
-/// handshake's signature proves.
+/// Checks the name and validity period of a pinned certificate. The handshake signature proves that
+/// the server holds its key.
 fn check_named(
     certificate: &CertificateDer<'_>,
     server_name: &ServerName<'_>,
@@ -196,7 +198,7 @@ fn check_named(
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(bad)?;
     let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let now = ASN1Time::from_timestamp(seconds)
-        .map_err(|_| Error::General("the clock is beyond all certificates".to_owned()))?;
+        .map_err(|_| Error::General("the system time is out of range for certificates".to_owned()))?;
     if now < parsed.validity().not_before {
         return Err(CertificateError::NotValidYet.into());
     }
@@ -215,7 +217,7 @@ fn roots(pem: &str) -> Result<RootCertStore, PkiError> {
     Ok(store)
 }
 
-/// Believes any certificate, but still checks that the other side holds its key.
+/// Accepts any certificate, but still verifies that the peer holds its key.
 #[derive(Debug)]
 pub(super) struct Anybody(pub(super) Arc<CryptoProvider>);
 

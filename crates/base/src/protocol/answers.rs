@@ -1,4 +1,4 @@
-//! What the executor answers.
+//! The executor's responses.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,70 +12,70 @@ use crate::cluster::k3s::installed::Installed;
 use crate::cluster::snapshots::SnapshotView;
 use crate::cluster::view::{ClusterView, DiskView};
 
-/// The answer to one [`Read`].
+/// The result of one [`Read`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Observed {
-    /// To [`Read::Facts`].
+    /// The result of [`Read::Facts`].
     Facts(Box<Facts>),
-    /// To [`Read::Path`]; `None` when nothing is there.
+    /// The result of [`Read::Path`]; `None` if the path does not exist.
     Path(Option<PathFacts>),
-    /// To [`Read::File`]; `None` when nothing is there.
+    /// The result of [`Read::File`]; `None` if the file does not exist.
     File(Option<Bytes>),
-    /// To [`Read::Directory`]; `None` when it is not there.
+    /// The result of [`Read::Directory`]; `None` if the directory does not exist.
     Names(Option<Vec<String>>),
-    /// To [`Read::Command`].
+    /// The result of [`Read::Command`].
     Output(Output),
-    /// To [`Read::Service`].
+    /// The result of [`Read::Service`].
     Service(ServiceFacts),
-    /// To [`Read::User`]; `None` when there is no such user.
+    /// The result of [`Read::User`]; `None` if there is no such user.
     User(Option<UserFacts>),
-    /// To [`Read::Packages`].
+    /// The result of [`Read::Packages`].
     Packages(PackageFacts),
-    /// To [`Read::TcpProbe`].
+    /// The result of [`Read::TcpProbe`].
     Reachable(bool),
-    /// To [`Read::Idle`]: whether that was so in time.
+    /// The result of [`Read::Idle`]: whether the host became idle in time.
     Idle(bool),
-    /// To [`Read::Listener`]; `None` when the port is free.
+    /// The result of [`Read::Listener`]; `None` if the port is free.
     Listener(Option<Listener>),
-    /// To [`Read::Space`].
+    /// The result of [`Read::Space`].
     Space {
         /// Bytes free for an ordinary user.
         free_bytes: u64,
         /// Size of the file system in bytes.
         total_bytes: u64,
-        /// Whether this user may write there, or why not.
+        /// `Ok` if this user can write there, or else the reason.
         writable: Result<(), String>,
     },
-    /// To [`Read::Disk`]; `None` when there is no data.
+    /// The result of [`Read::Disk`]; `None` if there is no data.
     Disk(Option<DiskView>),
-    /// To [`Read::Cluster`].
+    /// The result of [`Read::Cluster`].
     Cluster(Option<Box<ClusterView>>),
-    /// To [`Read::Ready`]: `Ok`, or why it is not ready yet.
+    /// The result of [`Read::Ready`]: `Ok`, or the reason that the node is not ready yet.
     Ready(Result<(), String>),
-    /// To [`Read::ServiceLog`].
+    /// The result of [`Read::ServiceLog`].
     Text(String),
-    /// To [`Read::Snapshot`]; `None` when nothing is there.
+    /// The result of [`Read::Snapshot`]; `None` if the file does not exist.
     Snapshot(Option<Box<SnapshotView>>),
-    /// To [`Read::Snapshots`], by name; a directory that is not there holds none.
+    /// The result of [`Read::Snapshots`], sorted by name. A missing directory gives an empty list.
     Snapshots(Vec<SnapshotView>),
-    /// To [`Read::LogEnd`]; `None` when there is no log.
+    /// The result of [`Read::LogEnd`]; `None` if there is no log.
     LogEnd(Option<crate::cluster::restore::LogEnd>),
-    /// To [`Read::StoreHash`]: the revision and the hash.
+    /// The result of [`Read::StoreHash`]: the revision and the hash.
     StoreHash(i64, u32),
-    /// To [`Read::Measure`].
+    /// The result of [`Read::Measure`].
     Measured(Measured),
-    /// To [`Read::Tree`], by path; `None` when nothing is there.
+    /// The result of [`Read::Tree`], by path; `None` if the path does not exist.
     Tree(Option<Vec<(String, PathFacts)>>),
-    /// To [`Read::Http`].
+    /// The result of [`Read::Http`].
     Http(HttpAnswer),
 }
 
 /// Operating system, hardware, addresses and clock of a host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Facts {
-    /// Host name as the kernel has it.
+    /// The kernel's host name.
     pub hostname: String,
-    /// Every K3s that is installed, by whomever.
+    /// All K3s installations, whichever tool installed them.
     pub k3s: Vec<Installed>,
     /// `/etc/machine-id`.
     pub machine_id: String,
@@ -91,19 +91,20 @@ pub struct Facts {
     pub kernel: String,
     /// Machine as `uname -m`, for example `x86_64`.
     pub architecture: String,
-    /// Processors online.
+    /// The number of online CPUs.
     pub cpus: u32,
     /// Memory in bytes.
     pub memory_bytes: u64,
     /// `systemd`, `openrc`, `lab` or `none`.
     pub service_manager: String,
-    /// `enforcing` or `permissive` where SELinux is on, else empty.
+    /// `enforcing` or `permissive` if SELinux is enabled, otherwise empty.
     pub selinux: String,
-    /// What the machine is, as its device tree says: `Raspberry Pi 4 Model B Rev 1.2`. Empty on most.
+    /// The model from the device tree, such as `Raspberry Pi 4 Model B Rev 1.2`. Empty on most
+    /// machines.
     pub model: String,
-    /// Which control groups it has; `None` when that cannot be told.
+    /// The host's cgroup support; `None` if it cannot be determined.
     pub cgroups: Option<Cgroups>,
-    /// The lab host's own directory, under which everything it has is kept; `None` on real hosts.
+    /// The root directory of a lab host, which contains all of its files; `None` on real hosts.
     pub lab_root: Option<String>,
     /// Addresses of all interfaces except loopback (a lab host's own loopback address counts).
     pub addresses: Vec<String>,
@@ -111,78 +112,78 @@ pub struct Facts {
     pub default_address: Option<String>,
     /// Name of that interface, by the kernel's IPv4 routes.
     pub default_interface: Option<String>,
-    /// Milliseconds since 1970 when it was read.
+    /// The time at which the facts were read, in milliseconds since the Unix epoch.
     pub clock_unix_ms: u64,
     /// Effective user.
     pub user: String,
-    /// Whether that is root.
+    /// Whether the effective user is root.
     pub is_root: bool,
     /// The executor's own path.
     pub executor_path: String,
     /// SHA-256 of the executor's own binary, hex.
     pub executor_sha256: String,
-    /// What playbooks ask for, and this program itself does not.
+    /// Additional facts that only playbooks use.
     pub machine: Machine,
 }
 
-/// The control groups of a host.
+/// The cgroup support of a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cgroups {
-    /// 1, or 2: the unified hierarchy.
+    /// The cgroup version: 1, or 2 for the unified hierarchy.
     pub version: u8,
-    /// Memory can be accounted for and limited.
+    /// Whether the memory controller is available.
     pub memory: bool,
 }
 
-/// What is at a path.
+/// The metadata of a path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathFacts {
-    /// What kind of thing.
+    /// The file type.
     pub kind: PathKind,
     /// Permission bits.
     pub mode: u32,
-    /// Owner's name (its number when it has none).
+    /// The owner's name, or the UID if there is no name.
     pub owner: String,
-    /// Group's name (its number when it has none).
+    /// The group's name, or the GID if there is no name.
     pub group: String,
     /// Size in bytes.
     pub size: u64,
-    /// SHA-256 of the content in hex, if asked for and a regular file.
+    /// The SHA-256 of the content in hex, if requested and the path is a regular file.
     pub sha256: Option<String>,
-    /// Where a symbolic link points.
+    /// The target of a symbolic link.
     pub target: Option<String>,
-    /// What is at the end of a symbolic link, all links on the way followed; `None` when nothing is.
+    /// The fully resolved path of a symbolic link; `None` if the link is dangling.
     pub real: Option<String>,
-    /// What the file system says beyond that.
+    /// Further inode metadata.
     pub inode: Inode,
 }
 
-/// What a file system knows of a file (inode(7)).
+/// The inode metadata of a file (inode(7)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inode {
     /// Type and permission bits.
     pub mode: u32,
-    /// Owner's number.
+    /// The owner's UID.
     pub uid: u32,
-    /// Group's number.
+    /// The group's GID.
     pub gid: u32,
-    /// Number of the file.
+    /// The inode number.
     pub number: u64,
-    /// Device that it is on.
+    /// The device that contains the file.
     pub device: u64,
-    /// How many names it has.
+    /// The number of hard links.
     pub links: u64,
-    /// Last read, nanoseconds since 1970.
+    /// The access time, in nanoseconds since the Unix epoch.
     pub accessed_ns: i64,
-    /// Last written.
+    /// The modification time, in nanoseconds since the Unix epoch.
     pub modified_ns: i64,
-    /// Last changed in any way.
+    /// The status change time, in nanoseconds since the Unix epoch.
     pub changed_ns: i64,
-    /// What the executor's user may do: read 4, write 2, execute 1.
+    /// The access that the executor's user has, as a bit mask: read 4, write 2, execute 1.
     pub allowed: u8,
 }
 
-/// What kind of thing is at a path.
+/// The file type of a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathKind {
     /// Regular file.
@@ -196,96 +197,96 @@ pub enum PathKind {
     Other,
 }
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
     /// Exit status; 128 + n when signal n ended it.
     pub status: i32,
     /// Standard output, at most [`crate::limits::OUTPUT_BYTES_MAX`].
     pub stdout: Bytes,
-    /// Standard error, likewise.
+    /// Standard error, with the same limit.
     pub stderr: Bytes,
-    /// Whether output was cut off.
+    /// Whether the output was truncated.
     pub truncated: bool,
-    /// Whether it was killed because its time was over.
+    /// Whether the command was killed after its timeout.
     pub timed_out: bool,
-    /// When it began, microseconds since 1970.
+    /// The start time, in microseconds since the Unix epoch.
     pub began_unix_us: u64,
-    /// How long it took, in microseconds.
+    /// The duration in microseconds.
     pub took_us: u64,
 }
 
 /// State of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceFacts {
-    /// The manager knows it.
+    /// Whether the service manager knows the service.
     pub exists: bool,
-    /// It runs (and said it is ready, if it is of the notifying kind).
+    /// Whether the service is running and, if it is of the notify type, has reported readiness.
     pub active: bool,
-    /// It is on its way up.
+    /// Whether the service is starting.
     pub starting: bool,
-    /// It ended in failure.
+    /// Whether the service has failed.
     pub failed: bool,
-    /// It starts at boot.
+    /// Whether the service starts at boot.
     pub enabled: bool,
-    /// Its main process.
+    /// The PID of the main process.
     pub pid: Option<u32>,
-    /// When it became active, milliseconds since 1970.
+    /// The time at which the service became active, in milliseconds since the Unix epoch.
     pub active_since_unix_ms: Option<u64>,
 }
 
 /// Packages of the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageFacts {
-    /// What installs them: `apt`, `dnf`, `apk`, or `lab` on a lab host, which has what its machine
-    /// has; `None` when none of these is there.
+    /// The package manager: `apt`, `dnf`, `apk`, or `lab` on a lab host, which shares its machine's
+    /// packages. `None` if none of these is available.
     pub manager: Option<String>,
-    /// Those of the packages asked for that are installed.
+    /// The requested packages that are installed.
     pub installed: Vec<String>,
 }
 
 /// A user of the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserFacts {
-    /// User number.
+    /// The UID.
     pub uid: u32,
-    /// Primary group's number.
+    /// The GID of the primary group.
     pub gid: u32,
     /// Home directory.
     pub home: String,
     /// Login shell.
     pub shell: String,
-    /// What else is said of them (GECOS).
+    /// The GECOS comment.
     pub comment: String,
-    /// Names of the other groups they are in, sorted.
+    /// The sorted names of the supplementary groups.
     pub groups: Vec<String>,
     /// Name of the primary group.
     pub group: String,
 }
 
-/// Who listens on a port.
+/// The process that listens on a port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
-    /// Process number, when it may be seen.
+    /// The PID, if it is visible.
     pub pid: Option<u32>,
-    /// Its command name, when it may be seen.
+    /// The command name, if it is visible.
     pub process: Option<String>,
 }
 
-/// The answer to one [`Change`] that was made.
+/// The result of one successful [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// Made; nothing more to say.
+    /// The change succeeded and has no further result.
     Ok,
-    /// To [`Change::Run`].
+    /// The result of [`Change::Run`].
     Output(Output),
-    /// To [`Change::Http`].
+    /// The result of [`Change::Http`].
     Http(HttpAnswer),
-    /// To [`Change::PutFile`] with a backup: where the old file is.
+    /// The result of [`Change::PutFile`] with a backup: the path of the backup.
     Kept(String),
-    /// To [`Change::SaveK3sSnapshot`].
+    /// The result of [`Change::SaveK3sSnapshot`].
     Snapshot(SavedSnapshot),
-    /// To [`Change::ProbeK3sPods`]: each node's name and result.
+    /// The result of [`Change::ProbeK3sPods`]: each node's name and outcome.
     PodProbes(Vec<(String, super::PodProbe)>),
 }
 
@@ -294,36 +295,37 @@ pub enum Done {
 pub struct SavedSnapshot {
     /// Absolute path of the file.
     pub path: String,
-    /// Why it is not in S3, although the server is configured to upload snapshots.
+    /// The reason that the snapshot is not in S3, although the server is configured to upload
+    /// snapshots.
     pub s3_error: Option<String>,
 }
 
-/// Why a read or a change failed on the host.
+/// The failure of a read or a change on the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct HostError {
-    /// What kind.
+    /// The kind of error.
     pub kind: HostErrorKind,
-    /// What and why, lower case, with the path or name concerned.
+    /// A lower-case description that includes the affected path or name.
     pub message: String,
-    /// What to do about it.
+    /// Advice on fixing the error.
     pub hint: Option<String>,
 }
 
 /// Kinds of [`HostError`] that a caller may act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostErrorKind {
-    /// It is not there.
+    /// The object does not exist.
     NotFound,
-    /// Not allowed.
+    /// Permission was denied.
     Permission,
     /// No space left.
     DiskFull,
     /// Read-only file system.
     ReadOnly,
-    /// Took too long.
+    /// The operation timed out.
     Timeout,
-    /// Larger than was asked for.
+    /// The data exceeds the requested limit.
     TooLarge,
     /// The service did not start or died.
     Service,

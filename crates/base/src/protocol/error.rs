@@ -1,4 +1,5 @@
-//! From an operating system's error to a [`HostError`]: kind, what with which path, and a hint.
+//! Converts operating system errors into a [`HostError`] with a kind, a message that names the
+//! path, and a hint.
 
 use std::io;
 
@@ -6,27 +7,27 @@ use rustix::io::Errno;
 
 use crate::protocol::{HostError, HostErrorKind};
 
-/// What every instruction gives on failure.
+/// The result type of all host operations.
 pub type HostResult<T> = Result<T, HostError>;
 
 impl HostError {
-    /// An error without a hint.
+    /// Creates an error without a hint.
     pub fn new(kind: HostErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), hint: None }
     }
 
-    /// Anything that has no kind of its own.
+    /// Creates an error without a specific kind.
     pub fn other(message: impl Into<String>) -> Self {
         Self::new(HostErrorKind::Other, message)
     }
 
-    /// Adds advice.
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// `error` met while doing `what` (for example `write`) to `path`.
+    /// Wraps an I/O `error` from the operation `what` (for example `write`) on `path`.
     pub fn io(what: &str, path: impl std::fmt::Display, error: &io::Error) -> Self {
         let (kind, reason, hint) = explain(error);
         let reason = reason.map_or_else(|| error.to_string(), str::to_owned);
@@ -38,14 +39,14 @@ impl HostError {
     }
 }
 
-/// Kind, plain reason and hint for an operating system's error.
+/// Returns the kind, reason and hint for an operating system error.
 fn explain(error: &io::Error) -> (HostErrorKind, Option<&'static str>, Option<&'static str>) {
     match error.kind() {
         io::ErrorKind::NotFound => (HostErrorKind::NotFound, Some("it does not exist"), None),
         io::ErrorKind::PermissionDenied => (
             HostErrorKind::Permission,
             Some("permission denied"),
-            Some("log in as a user who may, or set become: true"),
+            Some("log in as a user with sufficient permissions, or set become: true"),
         ),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => (
             HostErrorKind::DiskFull,
@@ -55,15 +56,15 @@ fn explain(error: &io::Error) -> (HostErrorKind, Option<&'static str>, Option<&'
         io::ErrorKind::ReadOnlyFilesystem => (
             HostErrorKind::ReadOnly,
             Some("the file system is read-only"),
-            Some("look in the kernel's log for why, mount it read-write, then run again"),
+            Some("check the kernel log for the cause, remount it read-write, then run again"),
         ),
-        io::ErrorKind::TimedOut => (HostErrorKind::Timeout, Some("it took too long"), None),
+        io::ErrorKind::TimedOut => (HostErrorKind::Timeout, Some("the operation timed out"), None),
         io::ErrorKind::NotADirectory => {
             (HostErrorKind::Other, Some("a part of the path is not a directory"), None)
         }
         io::ErrorKind::IsADirectory => (HostErrorKind::Other, Some("it is a directory"), None),
         _ if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
-            (HostErrorKind::Other, Some("its symbolic links lead in a circle"), None)
+            (HostErrorKind::Other, Some("its symbolic links form a loop"), None)
         }
         _ => (HostErrorKind::Other, None, None),
     }

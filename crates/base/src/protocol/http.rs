@@ -1,81 +1,81 @@
-//! Requests over HTTP that a host makes.
+//! HTTP requests that a host sends.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A request.
+/// An HTTP request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HttpRequest {
-    /// `http` or `https`.
+    /// An `http` or `https` URL.
     pub url: String,
-    /// `GET`, `POST` …
+    /// The method, such as `GET` or `POST`.
     pub method: String,
     /// Headers, as they are sent.
     pub headers: Vec<(String, String)>,
-    /// What is sent.
+    /// The request body.
     pub body: Option<Bytes>,
-    /// Follow an answer that points elsewhere: `none`, `safe` (of `GET` and `HEAD` only) or `all`.
+    /// The redirect policy: `none`, `safe` (only for `GET` and `HEAD`) or `all`.
     pub follow: String,
-    /// Names of headers that are not sent again when an answer points elsewhere.
+    /// The names of headers that are dropped on redirect.
     pub first_only: Vec<String>,
-    /// Trust any server.
+    /// Whether to skip server certificate verification.
     pub insecure: bool,
-    /// Certificates to trust besides the host's own, a PEM file on it.
+    /// A PEM file on the host with certificates to trust in addition to the system's.
     pub ca_path: Option<String>,
-    /// The certificate and the key to show, PEM files on it.
+    /// The PEM files on the host with the client certificate and key.
     pub client_cert: Option<(String, Option<String>)>,
-    /// Go by the proxies that the environment names.
+    /// Whether to use the proxies named in the environment.
     pub use_proxy: bool,
-    /// Variables of the environment that are the task's own.
+    /// The task's own environment variables.
     pub env: Vec<(String, String)>,
-    /// A socket on the host in the place of the address.
+    /// A Unix socket on the host to connect to instead of the address.
     pub unix_socket: Option<String>,
-    /// How long until it answers, and between two pieces of the answer, in milliseconds.
+    /// The timeout for the response, and between two chunks of it, in milliseconds.
     pub timeout_ms: u64,
-    /// Where the answer's body goes; else it comes back.
+    /// The file to save the response body to. If `None`, the body is returned.
     pub save: Option<Save>,
 }
 
-/// A file that a body goes into.
+/// The destination file for a response body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Save {
-    /// Absolute path; a directory gets a file of the name that the server or the address gives.
+    /// Absolute path. For a directory, the file name comes from the server or the URL.
     pub path: String,
     /// Algorithm and hash in hex that the body must have.
     pub digest: Option<(String, String)>,
-    /// Permission bits; those of the file that is there, else 0644.
+    /// Permission bits. Defaults to those of the existing file, or else 0644.
     pub mode: Option<u32>,
-    /// Owner; `None` leaves it.
+    /// Owner; `None` leaves it unchanged.
     pub owner: Option<String>,
-    /// Group; `None` leaves it.
+    /// Group; `None` leaves it unchanged.
     pub group: Option<String>,
-    /// Keep the old file beside it.
+    /// Whether to keep a backup of the old file.
     pub backup: bool,
-    /// Statuses that are fine; with another one nothing is kept.
+    /// The accepted status codes. With any other status, nothing is saved.
     pub statuses: Vec<u16>,
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpAnswer {
-    /// Its status; -1 when there was none.
+    /// The status code; -1 if there was no response.
     pub status: i32,
-    /// The status in words, or why there was no answer.
+    /// The reason phrase, or the error if there was no response.
     pub reason: String,
-    /// Where it came from in the end.
+    /// The final URL after redirects.
     pub url: String,
-    /// Its headers, names in lower case.
+    /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
-    /// What came, unless it went into a file.
+    /// The body, unless it was saved to a file.
     pub body: Bytes,
-    /// The file that it went into.
+    /// The file that the body was saved to.
     pub path: Option<String>,
-    /// SHA-1 of what came, if it went into a file.
+    /// The SHA-1 of the body, if it was saved to a file.
     pub sha1: Option<String>,
-    /// How many bytes came.
+    /// The size of the body in bytes.
     pub size: u64,
-    /// Whether the file was another one before.
+    /// Whether the file changed.
     pub changed: bool,
-    /// How long it took, in milliseconds.
+    /// The duration in milliseconds.
     pub took_ms: u64,
 }

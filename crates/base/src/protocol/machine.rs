@@ -1,4 +1,4 @@
-//! What playbooks ask of a machine beyond what this program needs to know itself.
+//! Machine facts that playbooks use but k3sup-rs itself does not need.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,35 +7,37 @@ use serde::{Deserialize, Serialize};
 pub struct Machine {
     /// The environment of the executor's user.
     pub env: Vec<(String, String)>,
-    /// The system's version with its minor one, where os-release has none: Debian's `12.5`.
+    /// The full OS version, for systems whose os-release omits the minor version, such as Debian's
+    /// `12.5`.
     pub release: String,
     /// `VERSION_CODENAME` of `/etc/os-release`, for example `bookworm`.
     pub codename: String,
     /// `apt`, `dnf`, `yum`, `apk`, `pacman` or `zypper`; empty when none is known.
     pub package_manager: String,
-    /// The name with its domain.
+    /// The fully qualified domain name.
     pub fqdn: String,
-    /// Interfaces, loopback too.
+    /// The network interfaces, including loopback.
     pub nics: Vec<Nic>,
     /// The gateway of the default route.
     pub gateway: Option<String>,
-    /// File systems that are mounted.
+    /// The mounted file systems.
     pub mounts: Vec<Mount>,
-    /// Memory that is free, in bytes.
+    /// Free memory in bytes.
     pub memory_free_bytes: u64,
-    /// Swap in bytes: all, and free.
+    /// Total and free swap in bytes.
     pub swap_bytes: (u64, u64),
     /// Vendor and model of each processor.
     pub processors: Vec<(String, String)>,
-    /// Processors that are chips of their own, and cores of each.
+    /// The number of CPU sockets, and of cores per socket.
     pub sockets_cores: (u32, u32),
-    /// Kernel's version as `uname -v` has it.
+    /// The kernel version, as `uname -v` prints it.
     pub kernel_version: String,
-    /// The time zone's abbreviation, and its distance to UTC in seconds.
+    /// The time zone's abbreviation, and its offset from UTC in seconds.
     pub zone: (String, i32),
     /// Seconds since the machine started.
     pub uptime_s: u64,
-    /// The executor's user and group by number, and the user's home, shell and full name.
+    /// The UID of the executor's user. The following fields give the user's GID, home, shell and
+    /// full name.
     pub uid: u32,
     /// See [`Machine::uid`].
     pub gid: u32,
@@ -45,39 +47,40 @@ pub struct Machine {
     pub shell: String,
     /// See [`Machine::uid`].
     pub gecos: String,
-    /// AppArmor is on.
+    /// Whether AppArmor is enabled.
     pub apparmor: bool,
-    /// Short files that tell of firmware, disks, host keys and the like, by their paths.
+    /// The contents of small files that describe firmware, disks, host keys and similar, by path.
     pub files: std::collections::BTreeMap<String, String>,
-    /// Its root directory is not that of the first process.
+    /// Whether the root directory differs from that of PID 1.
     pub is_chroot: bool,
-    /// `kvm`, `docker`, `container` …; empty on bare metal, or where it cannot be known.
+    /// The virtualization type, such as `kvm`, `docker` or `container`; empty on bare metal or if
+    /// unknown.
     pub virtualization: String,
-    /// Python's interpreter and its version, when the host has one.
+    /// The Python interpreter and its version, if the host has one.
     pub python: Option<(String, String)>,
-    /// Arguments of the kernel's command line.
+    /// The kernel command-line arguments.
     pub cmdline: Vec<String>,
     /// DNS servers and search domains.
     pub dns: (Vec<String>, Vec<String>),
-    /// Facts that the host's administrator keeps in `/etc/ansible/facts.d`: file's name without its
-    /// ending, and its text.
+    /// The local facts in `/etc/ansible/facts.d`: each file's name without its extension, and its
+    /// content.
     pub local: Vec<(String, String)>,
 }
 
-/// An interface.
+/// A network interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nic {
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// It is up.
+    /// Whether the interface is up.
     pub active: bool,
-    /// Its hardware address.
+    /// The MAC address.
     pub mac: String,
-    /// Longest packet.
+    /// The MTU.
     pub mtu: u32,
     /// `loopback`, `bridge` or `ether`.
     pub kind: String,
-    /// Its addresses.
+    /// The interface's addresses.
     pub addresses: Vec<NicAddress>,
 }
 
@@ -86,7 +89,7 @@ pub struct Nic {
 pub struct NicAddress {
     /// The address.
     pub address: std::net::IpAddr,
-    /// Length of its network's prefix.
+    /// The network prefix length.
     pub prefix: u8,
     /// Broadcast address.
     pub broadcast: Option<std::net::IpAddr>,
@@ -95,19 +98,19 @@ pub struct NicAddress {
 /// A mounted file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// Where.
+    /// The mount point.
     pub path: String,
-    /// What.
+    /// The mounted device.
     pub device: String,
     /// Type of file system.
     pub kind: String,
-    /// Options, with commas.
+    /// The comma-separated mount options.
     pub options: String,
     /// Size and free space in bytes.
     pub size_bytes: u64,
     /// See [`Mount::size_bytes`].
     pub free_bytes: u64,
-    /// Size of a block, and how many inodes there are and are free.
+    /// The block size. The next field gives the total and free inode counts.
     pub block: u64,
     /// See [`Mount::block`].
     pub inodes: (u64, u64),

@@ -1,6 +1,6 @@
-//! By what a program knows an executor that speaks its very protocol, without running it.
+//! A fingerprint that identifies an executor binary with exactly this protocol, without running it.
 
-/// What decides how messages look.
+/// The sources that determine the message format.
 const SOURCES: [&[u8]; 9] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
@@ -13,7 +13,7 @@ const SOURCES: [&[u8]; 9] = [
     include_bytes!("../cluster/k3s/installed/mod.rs"),
 ];
 
-/// Their hash (FNV-1a of 128 bits). It stands in every binary that uses it.
+/// The 128-bit FNV-1a hash of those sources. It is embedded in every binary that uses it.
 pub static MARK: [u8; 16] = {
     let mut hash: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     let mut sources = SOURCES.as_slice();
@@ -28,7 +28,7 @@ pub static MARK: [u8; 16] = {
     hash.to_le_bytes()
 };
 
-/// Whether `binary` has this program's [`MARK`].
+/// Returns whether `binary` contains this program's [`MARK`].
 pub fn is_marked(binary: &[u8]) -> bool {
     let pattern = MARK.map(|byte| format!("\\x{byte:02x}")).concat();
     regex::bytes::Regex::new(&format!("(?-u){pattern}")).is_ok_and(|mark| mark.is_match(binary))

@@ -1,5 +1,5 @@
-//! Measurements: what is asked and answered about a host's disk, clock, network and node. They
-//! change nothing that stays: what one makes for itself, it removes.
+//! Requests and results for measuring a host's disk, clock, network and node. Measurements leave no
+//! lasting changes: each removes whatever it creates.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,40 +8,41 @@ use crate::cluster::layout::K3sNode;
 use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::CertificateView;
 
-/// Something to measure.
+/// A measurement request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Measure {
     /// Clock, load and memory now: [`Measured::Vitals`].
     Vitals,
-    /// How long a small write and its fdatasync take, as etcd's log does it:
-    /// [`Measured::DiskSpeed`]. A file is written beside what is there and removed.
+    /// The latency of a small write with fdatasync, as in etcd's log: [`Measured::DiskSpeed`]. A
+    /// temporary file is written in the directory and then removed.
     DiskSpeed {
-        /// Absolute path; the nearest existing parent counts.
+        /// Absolute path. If it does not exist, its nearest existing parent is used.
         directory: String,
-        /// How many writes at most.
+        /// The maximum number of writes.
         writes_max: u32,
         /// No further write after this many milliseconds.
         timeout_ms: u64,
     },
-    /// Listen on ports for a short while, so that others' probes have an answer:
-    /// [`Measured::Listening`], at once. What listened before because of this request stops.
+    /// Listen on ports briefly, so that probes from other hosts get a response. Returns
+    /// [`Measured::Listening`] immediately. Listeners from an earlier such request are closed.
     Listen {
-        /// Where.
+        /// The endpoints to listen on.
         doors: Vec<Door>,
-        /// What whoever connects is told.
+        /// The text sent to each client that connects.
         greeting: String,
-        /// For this many milliseconds, or until [`Measure::StopListening`] or the session's end.
+        /// The time to listen, in milliseconds. [`Measure::StopListening`] or the end of the
+        /// session closes the listeners earlier.
         for_ms: u64,
     },
-    /// Stop what [`Measure::Listen`] began: [`Measured::Stopped`].
+    /// Close the listeners of [`Measure::Listen`]: [`Measured::Stopped`].
     StopListening,
     /// Try to reach a port: [`Measured::Probe`].
     Probe {
-        /// Where.
+        /// The endpoint to probe.
         door: Door,
-        /// What must be said there, when it is our own listener; else it is enough that it answers.
+        /// The greeting expected from our own listener. If `None`, any response is enough.
         greeting: Option<String>,
-        /// How long to try, in milliseconds.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
     /// The certificates under a node's data directory: [`Measured::Certificates`].
@@ -49,7 +50,7 @@ pub enum Measure {
         /// The node's data directory.
         data_dir: String,
     },
-    /// The node's counters, in Prometheus' text form: [`Measured::Metrics`].
+    /// The node's metrics in the Prometheus text format: [`Measured::Metrics`].
     Metrics(MetricsSource),
     /// The size, quota and alarms of the host's member of the store: [`Measured::Store`].
     Store(StoreEndpoint),
@@ -60,23 +61,23 @@ pub enum Measure {
     NodeLog {
         /// The unit's name without `.service`.
         service: String,
-        /// The node is K3s, whose log is searched much further back.
+        /// Whether the node is K3s, whose log is searched much further back.
         is_k3s: bool,
     },
 }
 
-/// A port at an address.
+/// An address and port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Door {
     /// IP address.
     pub address: String,
     /// Port.
     pub port: u16,
-    /// UDP; else TCP.
+    /// Whether the port is UDP rather than TCP.
     pub udp: bool,
 }
 
-/// Where a node's counters are.
+/// The location of a node's metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MetricsSource {
     /// On the client API, over TLS with the administrator's certificate.
@@ -86,89 +87,89 @@ pub enum MetricsSource {
         /// Address and port.
         authority: String,
     },
-    /// Over plain HTTP on loopback, as K3s's etcd has them.
+    /// Over plain HTTP on loopback, as K3s's etcd serves them.
     Plain {
         /// Address and port.
         authority: String,
     },
 }
 
-/// The answer to a [`Measure`].
+/// The result of a [`Measure`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Measured {
-    /// To [`Measure::Vitals`].
+    /// The result of [`Measure::Vitals`].
     Vitals(Vitals),
-    /// To [`Measure::DiskSpeed`].
+    /// The result of [`Measure::DiskSpeed`].
     DiskSpeed(DiskSpeed),
-    /// To [`Measure::Listen`]: one for each door, in order.
+    /// The result of [`Measure::Listen`]: one entry per endpoint, in order.
     Listening(Vec<Opened>),
-    /// To [`Measure::StopListening`].
+    /// The result of [`Measure::StopListening`].
     Stopped,
-    /// To [`Measure::Probe`].
+    /// The result of [`Measure::Probe`].
     Probe(Reached),
-    /// To [`Measure::Certificates`].
+    /// The result of [`Measure::Certificates`].
     Certificates(Vec<CertificateView>),
-    /// To [`Measure::Metrics`]; `None` when nothing answers.
+    /// The result of [`Measure::Metrics`]; `None` if nothing responds.
     Metrics(Option<String>),
-    /// To [`Measure::Store`].
+    /// The result of [`Measure::Store`].
     Store(StoreStatus),
-    /// To [`Measure::K3sSnapshots`]; `None` on a server without an etcd member.
+    /// The result of [`Measure::K3sSnapshots`]; `None` on a server without an etcd member.
     Snapshots(Option<Box<SnapshotStanding>>),
-    /// To [`Measure::NodeLog`].
+    /// The result of [`Measure::NodeLog`].
     Log(String),
 }
 
 /// Clock, load and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vitals {
-    /// Milliseconds since 1970 by this host's clock.
+    /// The host's time, in milliseconds since the Unix epoch.
     pub clock_unix_ms: u64,
-    /// Load of the last minute, in thousandths.
+    /// The one-minute load average, in thousandths.
     pub load_milli: u64,
-    /// Memory that can be had without swapping, in bytes.
+    /// The memory available without swapping, in bytes.
     pub memory_available_bytes: u64,
-    /// How long the machine is up, in seconds.
+    /// The uptime in seconds.
     pub uptime_s: u64,
 }
 
-/// How long writes took, each with its fdatasync, in microseconds.
+/// The latency of writes, each including its fdatasync, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpeed {
-    /// How many were made.
+    /// The number of writes.
     pub writes: u32,
-    /// Half were at most this long.
+    /// The median latency.
     pub p50_us: u64,
-    /// 99 of 100 were at most this long.
+    /// The 99th percentile latency.
     pub p99_us: u64,
-    /// The longest.
+    /// The maximum latency.
     pub max_us: u64,
 }
 
-/// Whether a listener was opened.
+/// The result of opening a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opened {
-    /// It listens.
+    /// The listener is open.
     Open,
-    /// Somebody listens there already.
+    /// Another process is already listening on the port.
     Taken,
-    /// It could not be opened, and why.
+    /// The listener could not be opened, for this reason.
     Failed(String),
 }
 
-/// What a probe found.
+/// The outcome of a port probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reached {
-    /// It answered; the shortest round trip of a few, in microseconds.
+    /// The endpoint responded.
     Yes {
-        /// How long.
+        /// The shortest of several round trips, in microseconds.
         rtt_us: u64,
     },
-    /// The host says that nobody listens there.
+    /// The connection was refused.
     Refused,
-    /// Something answered that is not our listener on that host.
+    /// Something other than our listener on that host responded.
     Stranger,
-    /// No answer.
+    /// There was no response.
     TimedOut,
-    /// It could not even be tried.
+    /// The probe could not be attempted.
     Failed(String),
 }

@@ -1,31 +1,33 @@
-//! What changes are made of.
+//! The parameter types of changes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::secret::Secret;
 
-/// Who holds the operators' lock.
+/// The holder of the operator lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockHolder {
-    /// The run's own name, unique.
+    /// The unique ID of the run.
     pub id: String,
-    /// Person, machine and process: `ada@laptop pid 4711`.
+    /// The user, machine and process, such as `ada@laptop pid 4711`.
     pub owner: String,
-    /// What the run does, for example `up`.
+    /// The command that the run performs, for example `up`.
     pub purpose: String,
-    /// When it was taken, milliseconds since 1970 by the host's clock; the executor fills it in.
+    /// The acquisition time by the host's clock, in milliseconds since the Unix epoch. Set by the
+    /// executor.
     pub since_unix_ms: u64,
-    /// When it runs out by the host's clock, milliseconds since 1970; the executor fills it in.
+    /// The expiry time by the host's clock, in milliseconds since the Unix epoch. Set by the
+    /// executor.
     pub expires_unix_ms: u64,
 }
 
-/// What a file shall hold.
+/// The content to write to a file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FileContent {
     /// These bytes.
     Bytes(Bytes),
-    /// A secret text; never printed.
+    /// Secret text, which is never printed.
     Secret(SecretText),
     /// A copy of another file on the host (the pushed binary), verified by its SHA-256 in hex.
     CopyOf {
@@ -34,20 +36,20 @@ pub enum FileContent {
         /// Expected hash.
         sha256: String,
     },
-    /// A file of the control machine, too long for a message. The session sends it in parts; it never
-    /// travels as such.
+    /// A file on the control node that is too large for one message. The session sends it in parts;
+    /// this variant is never sent itself.
     Local {
-        /// Its path there.
+        /// The path on the control node.
         path: String,
-        /// Its hash.
+        /// The file's hash.
         sha256: String,
-        /// Its length.
+        /// The file's length.
         size: u64,
     },
 }
 
-/// A [`Secret`] that really travels over the (encrypted) channel, unlike `Secret` itself, which
-/// serialises as a mask.
+/// A [`Secret`] that is serialized with its real value for the encrypted channel. `Secret` itself
+/// serializes as a mask.
 #[derive(Clone, Debug)]
 pub struct SecretText(pub Secret);
 
@@ -63,35 +65,35 @@ impl<'de> Deserialize<'de> for SecretText {
     }
 }
 
-/// What to do with packages.
+/// An action on packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PackageAction {
-    /// Install those that are missing; their services may be started by that, as is the custom of
-    /// the host's distribution.
+    /// Install the missing packages. Depending on the host's distribution, this may start their
+    /// services.
     Install,
-    /// Remove them with the configuration that came with them.
+    /// Remove the packages and their configuration files.
     Remove,
 }
 
-/// What to do with a service.
+/// An action on a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceAction {
-    /// Start it if it is not running and wait until it says it is ready.
+    /// Start the service if it is not running, and wait until it reports readiness.
     Start,
-    /// Stop it if it is running.
+    /// Stop the service if it is running.
     Stop,
     /// Stop and start.
     Restart,
-    /// Ask it to read its configuration again.
+    /// Make the service reload its configuration.
     Reload,
-    /// Start it at boot.
+    /// Start the service at boot.
     Enable,
-    /// Do not start it at boot.
+    /// Do not start the service at boot.
     Disable,
 }
 
 impl ServiceAction {
-    /// What it is called in messages and by both service managers.
+    /// Returns the action's name, as used in messages and by both service managers.
     pub const fn verb(self) -> &'static str {
         match self {
             Self::Start => "start",

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How many nodes are probed concurrently.
+/// The number of nodes that are probed concurrently.
 pub const POD_PROBES_AT_ONCE: usize = 32;
 
 /// The result of the probe on one node.

@@ -2,17 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How the executor reaches the member on its own host.
+/// The parameters with which the executor connects to the member on its own host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StoreEndpoint {
     /// The node's data directory, which has the client certificate.
     pub data_dir: String,
-    /// The member belongs to K3s, which keeps its certificates and metrics elsewhere.
+    /// Whether the member belongs to K3s, which keeps its certificates and metrics elsewhere.
     pub is_k3s: bool,
-    /// The addresses at which it may listen, in the form that they have in a URL.
+    /// The addresses at which the member may listen, formatted for use in a URL.
     pub addresses: Vec<String>,
-    /// How long to retry while it is unavailable, in milliseconds. The etcd of a K3s that keeps
-    /// crashing is up only for moments.
+    /// The time to keep retrying while the member is unavailable, in milliseconds. The etcd of a
+    /// crash-looping K3s is up only briefly.
     pub retry_ms: u64,
 }
 
@@ -35,21 +35,21 @@ pub enum StoreMaintenance {
 pub struct StoreStatus {
     /// The member's ID.
     pub id: u64,
-    /// It is the leader.
+    /// Whether the member is the leader.
     pub is_leader: bool,
-    /// It is a learner, which accepts no maintenance requests.
+    /// Whether the member is a learner, which accepts no maintenance requests.
     pub is_learner: bool,
-    /// The newest revision that it has applied.
+    /// The newest revision that the member has applied.
     pub revision: i64,
-    /// The size of its database, which counts against the quota.
+    /// The size of the member's database, which counts against the quota.
     pub size_bytes: u64,
     /// The part of that size which is not free space.
     pub in_use_bytes: u64,
-    /// Its quota, if it reports one.
+    /// The member's quota, if it reports one.
     pub quota_bytes: Option<u64>,
-    /// A member has raised the NOSPACE alarm.
+    /// Whether any member has raised the NOSPACE alarm.
     pub is_full: bool,
-    /// A member has raised the CORRUPT alarm.
+    /// Whether any member has raised the CORRUPT alarm.
     pub is_corrupt: bool,
     /// The IDs and names of the voting members; empty on a learner.
     pub voters: Vec<(u64, String)>,

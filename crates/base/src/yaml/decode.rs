@@ -1,4 +1,5 @@
-//! Typed values from a tree; an error points at the key or value it is about.
+//! Deserializes typed values from a YAML tree, with errors that point at the offending key or
+//! value.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -7,16 +8,16 @@ use serde_path_to_error::{Path, Segment};
 use super::finding::{Finding, did_you_mean};
 use super::node::{Entry, Node, Value};
 
-/// `value` as YAML text, with a line break at the end.
+/// Serializes `value` as YAML with a trailing newline.
 pub fn to_text<T: Serialize>(value: &T) -> Result<String, String> {
     serde_yaml::to_string(value).map_err(|error| error.to_string())
 }
 
 impl Node {
-    /// The tree as a `T`.
+    /// Deserializes the tree as a `T`.
     ///
-    /// The finding points at the key that is unknown (with "did you mean") or at the value that
-    /// does not fit, and never repeats a value that may be a secret.
+    /// An error points at the unknown key (with a "did you mean" hint) or at the invalid value. It
+    /// never includes the value, which may be a secret.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Finding> {
         serde_path_to_error::deserialize(self.to_serde_yaml()).map_err(|error| {
             let message = error.inner().to_string();
@@ -51,7 +52,7 @@ impl Node {
             let finding = mark.finding(format!("unknown key `{field}`"));
             return match did_you_mean(field, expected.iter().copied()) {
                 Some(near) => finding.hint(format!("did you mean `{near}`?")),
-                None if expected.is_empty() => finding.hint("no key is known here"),
+                None if expected.is_empty() => finding.hint("no keys are allowed here"),
                 None => finding.hint(format!("known keys: {}", expected.join(", "))),
             };
         }
@@ -74,7 +75,8 @@ impl Node {
         }
     }
 
-    /// The node that `path` leads to, as far as it leads, and the last entry on the way.
+    /// Follows `path` as far as possible. Returns the node reached and the last mapping entry on
+    /// the way.
     fn follow(&self, path: &Path) -> (&Node, Option<&Entry>) {
         let mut node = self;
         let mut last = None;
@@ -98,13 +100,13 @@ impl Node {
     }
 }
 
-/// Takes serde's "unknown field `x`, expected one of `a`, `b`" apart.
+/// Parses serde's "unknown field `x`, expected one of `a`, `b`".
 fn unknown_field(message: &str) -> Option<(&str, Vec<&str>)> {
     let mut quoted = message.strip_prefix("unknown field ")?.split('`').skip(1).step_by(2);
     Some((quoted.next()?, quoted.collect()))
 }
 
-/// Takes serde's "invalid type: string "text", expected a number" apart, without the text.
+/// Parses serde's "invalid type: string "text", expected a number", dropping the value.
 fn without_value(message: &str) -> Option<(&str, &str)> {
     let (what, rest) = message.split_once(": ")?;
     if !matches!(what, "invalid type" | "invalid value") {

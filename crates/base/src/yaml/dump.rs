@@ -1,5 +1,5 @@
-//! Values as YAML text, byte for byte as Ansible's `to_yaml` and `to_nice_yaml` write them: by a port of
-//! the library that it uses, too.
+//! Serializes values as YAML byte for byte like Ansible's `to_yaml` and `to_nice_yaml`, using a
+//! port of the same library.
 
 use std::sync::LazyLock;
 
@@ -7,22 +7,23 @@ use libyaml_safer::{Emitter, Encoding, Event, MappingStyle, ScalarStyle, Sequenc
 use regex::Regex;
 use serde_json::Value as Json;
 
-/// How the text looks.
+/// The formatting options of the output.
 #[derive(Clone, Copy, Debug)]
 pub struct Looks {
-    /// Blanks by which a level is moved in.
+    /// The number of spaces per indentation level.
     pub indent: i32,
-    /// Where long texts are folded; without an end if negative.
+    /// The width at which long strings are folded; unlimited if negative.
     pub width: i32,
-    /// Lists and mappings in brackets; without a word those that hold nothing but scalars.
+    /// Whether lists and mappings use flow style. If `None`, only those that contain nothing but
+    /// scalars do.
     pub flow: Option<bool>,
-    /// Keys in order.
+    /// Whether to sort keys.
     pub sort_keys: bool,
-    /// Letters beyond ASCII as they are.
+    /// Whether to write non-ASCII characters unescaped.
     pub unicode: bool,
-    /// `---` at the start.
+    /// Whether to write `---` at the start.
     pub explicit_start: bool,
-    /// `...` at the end.
+    /// Whether to write `...` at the end.
     pub explicit_end: bool,
 }
 
@@ -40,7 +41,7 @@ impl Default for Looks {
     }
 }
 
-/// `value` as a document.
+/// Serializes `value` as a YAML document.
 pub fn dump(value: &Json, looks: Looks) -> Result<String, String> {
     let mut bytes = Vec::new();
     write(value, looks, &mut bytes).map_err(|error| error.to_string())?;
@@ -61,7 +62,7 @@ fn write(value: &Json, looks: Looks, bytes: &mut Vec<u8>) -> libyaml_safer::Resu
     emitter.flush()
 }
 
-/// Depth is bounded by who made the value.
+/// Emits a value recursively. The caller must bound its depth.
 fn node(emitter: &mut Emitter<'_>, value: &Json, looks: Looks) -> libyaml_safer::Result<()> {
     match value {
         Json::Array(items) => {
@@ -113,9 +114,11 @@ fn text(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
     emitter.emit(Event::scalar(None, None, text, plain, true, ScalarStyle::Any))
 }
 
-/// Whether YAML 1.1 takes the unquoted text for anything but a text: `no`, `12:30`, `2024-01-01`.
+/// Returns whether YAML 1.1 would read the unquoted text as a non-string, such as `no`, `12:30` or
+/// `2024-01-01`.
 fn reads_as_something_else(text: &str) -> bool {
-    /// The patterns of Python's library, in its order: booleans, nothing, floats, integers, times, keys with a meaning.
+    /// PyYAML's patterns, in its order: booleans, null, floats, integers, timestamps and special
+    /// keys.
     static PATTERN: LazyLock<Option<Regex>> = LazyLock::new(|| {
         let parts = [
             "yes|Yes|YES|no|No|NO|true|True|TRUE|false|False|FALSE|on|On|ON|off|Off|OFF",

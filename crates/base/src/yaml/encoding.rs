@@ -1,12 +1,13 @@
-//! From the bytes of a file to its text: byte order marks, UTF-16, and comments in a code page of old.
+//! Decodes a file's bytes to text, handling byte order marks, UTF-16, and comments in legacy
+//! encodings.
 
 use std::borrow::Cow;
 
 use super::finding::{Finding, Mark};
 
-/// The text of `bytes`. UTF-8 and, by its byte order mark, UTF-16 are read. Bytes that are no UTF-8 may
-/// stand in comments, where they mean nothing; anywhere else they are refused, since which letter each
-/// of them was meant to be cannot be known.
+/// Decodes `bytes` as UTF-8, or as UTF-16 if there is a byte order mark. Invalid UTF-8 is tolerated
+/// in comments, where it has no effect. Elsewhere it is rejected, because the intended characters
+/// cannot be known.
 pub fn decode<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Finding> {
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(file_name, rest),
@@ -22,7 +23,7 @@ fn utf16<'a>(file: &str, bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'
         char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
-        _ => Err(Mark::new(file, 1, 1).finding("not UTF-16, as its first bytes say")),
+        _ => Err(Mark::new(file, 1, 1).finding("not UTF-16, despite its byte order mark")),
     }
 }
 
@@ -50,7 +51,7 @@ fn utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Finding> {
     Ok(Cow::Owned(text))
 }
 
-/// Whether what follows `before` on its line is a comment.
+/// Returns whether the text after `before` on its line is in a comment.
 fn is_in_comment(before: &str) -> bool {
     let start = before.trim_start();
     start.starts_with(['#', ';']) || (before.contains(" #") && !before.contains(['"', '\'']))

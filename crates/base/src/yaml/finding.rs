@@ -1,27 +1,27 @@
-//! Where something stands in a file, and what is wrong there.
+//! Source positions, and diagnostics at those positions.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in a named text. Cheap to clone.
+/// A position in a named file. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
-    /// The file's name, as the person gave it.
+    /// The file name, as the user gave it.
     pub file: Arc<str>,
-    /// Line, from 1.
+    /// The 1-based line.
     pub line: usize,
-    /// Column in characters, from 1.
+    /// The 1-based column, in characters.
     pub column: usize,
 }
 
 impl Mark {
-    /// The place `line`:`column` (both from 1) of `file`.
+    /// Creates the position `line`:`column` (both 1-based) in `file`.
     pub fn new(file: impl Into<Arc<str>>, line: usize, column: usize) -> Self {
         Self { file: file.into(), line, column }
     }
 
-    /// A finding at this place. Control characters in the message, which may quote a file, are made
-    /// visible.
+    /// Creates a finding at this position. Control characters in the message, which may quote a
+    /// file, are escaped.
     pub fn finding(&self, message: impl Into<String>) -> Finding {
         let message: String = message.into();
         Finding {
@@ -46,7 +46,7 @@ impl fmt::Debug for Mark {
     }
 }
 
-/// `text` with its control characters as escapes: a file must not drive the terminal.
+/// Escapes the control characters in `text`, so that a file cannot control the terminal.
 fn visible(text: String) -> String {
     if !text.contains(char::is_control) {
         return text;
@@ -56,37 +56,36 @@ fn visible(text: String) -> String {
         .collect()
 }
 
-/// Something wrong, or worth a warning, at a place in a file. Never holds a secret's text.
+/// An error or warning at a position in a file. Never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{file}:{line}:{column}: {message}")]
 pub struct Finding {
-    /// The file's name, as the person gave it.
+    /// The file name, as the user gave it.
     pub file: Arc<str>,
-    /// Line, from 1.
+    /// The 1-based line.
     pub line: usize,
-    /// Column in characters, from 1.
+    /// The 1-based column, in characters.
     pub column: usize,
-    /// What is wrong, lower case, without a full stop.
+    /// The description of the problem, in lower case and without a final period.
     pub message: String,
-    /// What to do about it.
+    /// Advice on fixing the problem.
     pub hint: Option<String>,
 }
 
 impl Finding {
-    /// Adds advice.
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// Where it is.
+    /// Returns the position of the finding.
     pub fn mark(&self) -> Mark {
         Mark::new(Arc::clone(&self.file), self.line, self.column)
     }
 }
 
-/// The findings as text, one line each in the order of files and lines, the advice behind it in
-/// parentheses.
+/// Formats the findings one per line, sorted by file and line, each with its hint in parentheses.
 pub fn report(findings: &[Finding]) -> String {
     let mut sorted: Vec<_> = findings.iter().collect();
     sorted.sort();
@@ -101,8 +100,8 @@ pub fn report(findings: &[Finding]) -> String {
     lines.join("\n")
 }
 
-/// The candidate that `name` probably means: few enough edits away for its length. `None` when
-/// nothing is near.
+/// Returns the candidate closest to `name`, if its edit distance is small relative to the length of
+/// `name`.
 pub fn did_you_mean<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,

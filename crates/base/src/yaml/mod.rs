@@ -1,16 +1,16 @@
-//! YAML with line and column for every key and value. The one user of `saphyr-parser` and
-//! `serde_yaml`.
+//! YAML with a line and column for every key and value. This is the only module that uses
+//! `saphyr-parser` and `serde_yaml`.
 //!
-//! [`parse()`] turns a text into a tree and refuses what silently means something else than it says:
-//! duplicate keys, alias bombs, deep nesting, unknown tags, several documents. [`Node::decode`]
-//! turns a part of the tree into a typed value, and an error of it points at the offending key.
+//! [`parse()`] turns text into a tree and rejects misleading or dangerous input: duplicate keys,
+//! alias bombs, deep nesting, unknown tags and multiple documents. [`Node::decode`] deserializes
+//! part of the tree into a typed value, with errors that point at the offending key.
 //!
-//! Plain scalars mean what they mean to Ansible, which reads YAML 1.1: `yes`, `no`, `on`, `off` are
-//! booleans, `0644` is an octal number, `1_000` is a number. Unlike it, `12:30` stays a string
-//! (not 750), and so do dates and integers beyond 64 bits. `!vault` and `!unsafe` become mappings with
-//! one key ([`VAULT_KEY`], [`UNSAFE_KEY`]), which templates understand.
+//! Plain scalars are resolved as in Ansible, which reads YAML 1.1: `yes`, `no`, `on` and `off` are
+//! booleans, `0644` is octal, and `1_000` is a number. Unlike in Ansible, `12:30` stays a string
+//! (not 750), as do dates and integers beyond 64 bits. `!vault` and `!unsafe` become single-key
+//! mappings ([`VAULT_KEY`], [`UNSAFE_KEY`]), which templates understand.
 //!
-//! Knows nothing of files, inventories and playbooks.
+//! The module is independent of files, inventories and playbooks.
 
 mod decode;
 mod dump;

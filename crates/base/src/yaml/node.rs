@@ -1,57 +1,57 @@
-//! The tree that a text is parsed into.
+//! The parsed YAML tree.
 
 use std::sync::Arc;
 
 use super::finding::{Finding, Mark};
 
-/// The one key of the mapping that stands for a text tagged `!vault`; its value is the encrypted text.
-/// Ansible writes the same into its JSON.
+/// The only key of the mapping that represents a `!vault` string; its value is the ciphertext.
+/// Ansible uses the same key in its JSON.
 pub const VAULT_KEY: &str = "__ansible_vault";
 
-/// The one key of the mapping that stands for a value tagged `!unsafe`, whose texts are no templates.
+/// The only key of the mapping that represents an `!unsafe` value, whose strings are not templated.
 pub const UNSAFE_KEY: &str = "__ansible_unsafe";
 
-/// A value and where it stands.
+/// A value and its source position.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// What it is.
+    /// The value.
     pub value: Value,
-    /// Where it begins.
+    /// The position at which the value starts.
     pub mark: Mark,
 }
 
-/// What a node is.
+/// The value of a node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Nothing: `~`, `null`, or no text at all.
+    /// Null: `~`, `null`, or an empty value.
     Null,
     /// `true`, `yes`, `on` and their opposites.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i64),
-    /// A number with a fraction.
+    /// A floating-point number.
     Float(f64),
-    /// Text.
+    /// A string.
     String(String),
     /// A list.
     Seq(Vec<Node>),
-    /// A mapping in the order of the text; no key twice.
+    /// A mapping in source order, without duplicate keys.
     Map(Vec<Entry>),
 }
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// The key as it is written; `1` and `yes` are the texts `1` and `yes`.
+    /// The key as written; `1` and `yes` stay the strings `1` and `yes`.
     pub key: Arc<str>,
-    /// Where the key stands.
+    /// The position of the key.
     pub key_mark: Mark,
     /// The value.
     pub value: Node,
 }
 
 impl Node {
-    /// What the value is, in words that fit behind "found".
+    /// Describes the value's type, as a phrase to print after "found".
     pub fn kind(&self) -> &'static str {
         match self.value {
             Value::Null => "nothing",
@@ -64,12 +64,12 @@ impl Node {
         }
     }
 
-    /// Whether there is nothing.
+    /// Returns whether the value is null.
     pub fn is_null(&self) -> bool {
         self.value == Value::Null
     }
 
-    /// The text of a string.
+    /// Returns the value if it is a string.
     pub fn as_str(&self) -> Option<&str> {
         match &self.value {
             Value::String(text) => Some(text),
@@ -77,7 +77,7 @@ impl Node {
         }
     }
 
-    /// The items of a list.
+    /// Returns the items if the value is a list.
     pub fn as_seq(&self) -> Option<&[Node]> {
         match &self.value {
             Value::Seq(items) => Some(items),
@@ -85,7 +85,7 @@ impl Node {
         }
     }
 
-    /// The entries of a mapping.
+    /// Returns the entries if the value is a mapping.
     pub fn as_map(&self) -> Option<&[Entry]> {
         match &self.value {
             Value::Map(entries) => Some(entries),
@@ -93,18 +93,18 @@ impl Node {
         }
     }
 
-    /// The value of `key` in a mapping.
+    /// Returns the value of `key` in a mapping.
     pub fn get(&self, key: &str) -> Option<&Node> {
         self.entry(key).map(|entry| &entry.value)
     }
 
-    /// The entry of `key` in a mapping.
+    /// Returns the entry of `key` in a mapping.
     pub fn entry(&self, key: &str) -> Option<&Entry> {
         self.as_map()?.iter().find(|entry| &*entry.key == key)
     }
 
-    /// The entries of a mapping, none for nothing, else a finding that says that `what` must be
-    /// a mapping.
+    /// Returns the entries of a mapping, or none for null. For any other value, fails with a
+    /// finding that `what` must be a mapping.
     pub fn expect_map(&self, what: &str) -> Result<&[Entry], Finding> {
         match &self.value {
             Value::Map(entries) => Ok(entries),
@@ -113,12 +113,13 @@ impl Node {
         }
     }
 
-    /// A finding at this node.
+    /// Creates a finding at this node.
     pub fn finding(&self, message: impl Into<String>) -> Finding {
         self.mark.finding(message)
     }
 
-    /// The value without marks. Numbers that JSON does not have (`.inf`, `.nan`) become text.
+    /// Converts the value to JSON, dropping positions. Numbers that JSON cannot represent (`.inf`,
+    /// `.nan`) become strings.
     pub fn to_json(&self) -> serde_json::Value {
         use serde_json::Value as Json;
         match &self.value {

@@ -1,4 +1,4 @@
-//! From events to a tree, with every limit checked on the way. Not recursive.
+//! Builds the tree from parser events without recursion, enforcing all limits along the way.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,41 +11,44 @@ use super::node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
 use super::scalar;
 use crate::limits::YAML_BYTES_MAX;
 
-/// Deepest nesting of lists and mappings, aliases followed.
+/// The maximum nesting depth of lists and mappings, after expanding aliases.
 pub const DEPTH_MAX: usize = 64;
 
-/// What anchors and aliases may copy in all: one per node and one per byte of text.
+/// The total weight that anchors and aliases may copy, counting one per node and one per byte of
+/// text.
 const COPY_WEIGHT_MAX: usize = 2 * 1024 * 1024;
 
-/// A parsed text.
+/// A parsed YAML document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Document {
     root: Node,
 }
 
 impl Document {
-    /// The whole value; [`Value::Null`] for an empty text.
+    /// Returns the root node, which is [`Value::Null`] for empty input.
     pub fn root(&self) -> &Node {
         &self.root
     }
 
-    /// A document of a tree that was read from another syntax.
+    /// Wraps a tree that was parsed from another syntax.
     pub fn from_root(root: Node) -> Self {
         Self { root }
     }
 
-    /// Takes the whole value out.
+    /// Consumes the document and returns its root node.
     pub fn into_root(self) -> Node {
         self.root
     }
 }
 
-/// Parses `bytes`, the content of `file_name` (used in findings only); refuses what is not UTF-8.
+/// Parses `bytes`, the content of `file_name` (used only in findings). Invalid encodings are
+/// rejected.
 pub fn parse_bytes(file_name: &str, bytes: &[u8]) -> Result<Document, Vec<Finding>> {
     parse(file_name, &decode(file_name, bytes).map_err(|finding| vec![finding])?)
 }
 
-/// Like [`parse_bytes`], for those who look on for what else is wrong; see [`parse_partial`].
+/// Like [`parse_bytes`], for callers that continue in order to find more errors; see
+/// [`parse_partial`].
 pub fn parse_bytes_partial(file_name: &str, bytes: &[u8]) -> (Option<Document>, Vec<Finding>) {
     match decode(file_name, bytes) {
         Ok(text) => parse_partial(file_name, &text),
@@ -53,9 +56,10 @@ pub fn parse_bytes_partial(file_name: &str, bytes: &[u8]) -> (Option<Document>, 
     }
 }
 
-/// Parses `text`, the content of `file_name` (used in findings only), into one document.
+/// Parses `text`, the content of `file_name` (used only in findings), as a single document.
 ///
-/// All duplicate keys are found at once; the first error of syntax or of a limit ends the parse.
+/// All duplicate keys are reported together. The first syntax error or exceeded limit ends the
+/// parse.
 pub fn parse(file_name: &str, text: &str) -> Result<Document, Vec<Finding>> {
     match parse_partial(file_name, text) {
         (Some(document), findings) if findings.is_empty() => Ok(document),
@@ -63,15 +67,15 @@ pub fn parse(file_name: &str, text: &str) -> Result<Document, Vec<Finding>> {
     }
 }
 
-/// Like [`parse`], but gives the document also when keys are duplicate, with both values in it: so
-/// that a reader may find what else is wrong. It must not be used for anything else when there are
-/// findings.
+/// Like [`parse`], but also returns the document if it has duplicate keys, keeping both values, so
+/// that the caller can look for more errors. If there are findings, the document must not be used
+/// for anything else.
 pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<Finding>) {
     let file: Arc<str> = file_name.into();
     let start = Mark { file: Arc::clone(&file), line: 1, column: 1 };
     if text.len() > YAML_BYTES_MAX {
         let message =
-            format!("{} bytes are more than the {YAML_BYTES_MAX} that are accepted", text.len());
+            format!("the file has {} bytes, which exceeds the limit of {YAML_BYTES_MAX}", text.len());
         return (None, vec![start.finding(message)]);
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -100,7 +104,7 @@ fn syntax_finding(file: &Arc<str>, error: &saphyr_parser::ScanError) -> Finding 
 struct Frame {
     mark: Mark,
     anchor: usize,
-    /// It is tagged `!unsafe`: no text in it is a template.
+    /// Whether the collection is tagged `!unsafe`, which disables templating for its strings.
     is_unsafe: bool,
     kind: FrameKind,
 }
@@ -118,7 +122,7 @@ struct MapFrame {
     merged: Vec<Node>,
 }
 
-/// The key that copies other mappings in (YAML 1.1 merge key).
+/// The YAML 1.1 merge key, which copies in the entries of other mappings.
 const MERGE_KEY: &str = "<<";
 
 #[derive(Default)]
@@ -225,7 +229,7 @@ impl Builder {
         self.complete(Node { value, mark }, anchor)
     }
 
-    /// Puts a finished node where it belongs.
+    /// Attaches a finished node to its parent.
     fn complete(&mut self, node: Node, anchor: usize) -> Result<(), Finding> {
         if anchor > 0 {
             self.charge(&node)?;
@@ -252,7 +256,7 @@ impl Builder {
         let Some(node) = self.anchors.get(&id) else {
             return Err(mark.finding("an alias inside its own anchor"));
         };
-        // The copy keeps the marks of the original: that is where a person has to change it.
+        // The copy keeps the original's positions, because that is where the user has to edit it.
         let node = node.clone();
         self.charge(&node)?;
         if self.stack.len() + depth(&node) > DEPTH_MAX {
@@ -261,7 +265,7 @@ impl Builder {
         self.complete(node, 0)
     }
 
-    /// Counts a copy of `node` against what anchors and aliases may copy.
+    /// Counts a copy of `node` against the limit for anchors and aliases.
     fn charge(&mut self, node: &Node) -> Result<(), Finding> {
         self.copied += weight(node);
         if self.copied > COPY_WEIGHT_MAX {
@@ -287,13 +291,13 @@ fn scalar_value(text: &str, plain: bool, tag: Option<&Tag>, mark: &Mark) -> Resu
         | (true, "float", Value::Float(_))
         | (true, "null", Value::Null) => Ok(resolved),
         (true, "bool" | "int" | "float" | "null", _) => {
-            Err(mark.finding(format!("the text is no `!!{}`", tag.suffix)))
+            Err(mark.finding(format!("the value is not a valid `!!{}`", tag.suffix)))
         }
         _ => Err(unknown_tag(tag, mark)),
     }
 }
 
-/// Whether a list or mapping is tagged `!unsafe`.
+/// Validates the tag of a list or mapping, and returns whether it is `!unsafe`.
 fn collection_tag(tag: Option<&Tag>, suffix: &str, mark: &Mark) -> Result<bool, Finding> {
     match tag {
         None => Ok(false),
@@ -307,13 +311,14 @@ fn unknown_tag(tag: &Tag, mark: &Mark) -> Finding {
     mark.finding(format!("the tag `{tag}` is not supported"))
 }
 
-/// What a tag says of `value`, as a mapping with one key.
+/// Represents a tagged `value` as a single-key mapping.
 fn marked(key: &str, value: Value, mark: &Mark) -> Value {
     let value = Node { value, mark: mark.clone() };
     Value::Map(vec![Entry { key: key.into(), key_mark: mark.clone(), value }])
 }
 
-/// The entries with what `<<` brings behind them; a mapping's own keys win, then earlier merges.
+/// Returns the entries followed by those merged with `<<`. The mapping's own keys take precedence,
+/// then earlier merges.
 fn merge(map: MapFrame) -> Result<Vec<Entry>, Finding> {
     let MapFrame { mut entries, mut seen, merged, .. } = map;
     let sources = merged.into_iter().flat_map(|node| match node.value {
@@ -336,7 +341,7 @@ fn merge(map: MapFrame) -> Result<Vec<Entry>, Finding> {
     Ok(entries)
 }
 
-/// One per node and one per byte of text. Recursion is bounded by [`DEPTH_MAX`].
+/// Counts one per node and one per byte of text. Recursion is bounded by [`DEPTH_MAX`].
 fn weight(node: &Node) -> usize {
     match &node.value {
         Value::String(text) => 1 + text.len(),
@@ -348,7 +353,7 @@ fn weight(node: &Node) -> usize {
     }
 }
 
-/// Levels of lists and mappings, the node's own included.
+/// Returns the nesting depth of lists and mappings, including the node itself.
 fn depth(node: &Node) -> usize {
     match &node.value {
         Value::Seq(items) => 1 + items.iter().map(depth).max().unwrap_or(0),

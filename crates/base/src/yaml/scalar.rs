@@ -1,8 +1,9 @@
-//! What an unquoted scalar means: YAML 1.1 as Ansible reads it, but for what the module says.
+//! Resolves unquoted scalars by YAML 1.1 as Ansible does, with the exceptions listed in the parent
+//! module.
 
 use super::node::Value;
 
-/// The value of the plain (unquoted) scalar `text`.
+/// Returns the value of the plain (unquoted) scalar `text`.
 pub(super) fn resolve(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
@@ -20,7 +21,8 @@ pub(super) fn resolve(text: &str) -> Value {
         .unwrap_or_else(|| Value::String(text.to_owned()))
 }
 
-/// `12`, `-1_000`, `0x1f`, `0b101`, `0644`, `0o644`; `None` for anything else or beyond 64 bits.
+/// Parses `12`, `-1_000`, `0x1f`, `0b101`, `0644` or `0o644`. Returns `None` for anything else, or
+/// beyond 64 bits.
 pub(super) fn integer(text: &str) -> Option<i64> {
     let (negative, unsigned) = match text.as_bytes().first()? {
         b'-' => (true, text.get(1..)?),
@@ -47,9 +49,9 @@ pub(super) fn integer(text: &str) -> Option<i64> {
     i64::from_str_radix(&signed, radix).ok()
 }
 
-/// `1.5`, `.5`, `1.5e+3`, `.inf`, `.nan`; `None` for anything else. A bare integer is none either:
-/// one that is beyond 64 bits must not lose digits. Nor is `7e10`, which may be a commit: as in YAML 1.1
-/// there is a point, and the exponent has a sign.
+/// Parses `1.5`, `.5`, `1.5e+3`, `.inf` or `.nan`. As in YAML 1.1, a decimal point is required and
+/// an exponent needs a sign. So an integer beyond 64 bits does not lose digits, and `7e10`, which
+/// may be a commit hash, stays a string.
 fn float(text: &str) -> Option<f64> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };

@@ -81,7 +81,7 @@ fn what_silently_means_something_else_is_refused() {
             (a value that begins with `{` or `[`, like `{{ … }}`, needs quotes)",
         ),
         ("a: !secret abc", "t.yml:1:4: the tag `!secret` is not supported"),
-        ("a: !!int x", "t.yml:1:4: the text is no `!!int`"),
+        ("a: !!int x", "t.yml:1:4: the value is not a valid `!!int`"),
         ("--- 1\n--- 2\n", "t.yml:2:1: a second document in one file"),
         ("a: &x [*x]", "t.yml:1:8: an alias inside its own anchor"),
         ("<<: 3", "t.yml:1:5: `<<` takes a mapping or a list of mappings, found an integer"),
@@ -138,7 +138,7 @@ fn tags_of_ansible_say_what_a_value_is() {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Task {
-    #[expect(dead_code, reason = "only its decoding is looked at")]
+    #[expect(dead_code, reason = "the test only checks that it decodes")]
     name: String,
     #[serde(default)]
     retries: u8,

@@ -1,5 +1,5 @@
-//! Compaction by itself: `--auto-compaction-mode` and `-retention`
-//! (etcd `server/etcdserver/api/v3compactor`). Only the leader compacts.
+//! Automatic compaction: `--auto-compaction-mode` and `-retention` (etcd
+//! `server/etcdserver/api/v3compactor`). Only the leader compacts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,18 +12,19 @@ use crate::raft::api::Consensus;
 use crate::store::state::State;
 use crate::store::types::{Command, Revision};
 
-/// How often revisions are counted.
+/// The check interval in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// How often the revision of a long period is noted; of a short one, ten times in it.
+/// The cap on the period from which the sampling interval is derived. The revision is sampled ten
+/// times per capped period.
 const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// The revisions of the last period: what to compact to.
+/// The revisions sampled during the last period, from which the compaction target is chosen.
 #[derive(Debug, Default)]
 struct History(VecDeque<(Instant, Revision)>);
 
 impl History {
-    /// Notes the revision of now; gives the newest one that is at least `period` old.
+    /// Records the current revision, and returns the newest one that is at least `period` old.
     fn note(&mut self, now: Instant, revision: Revision, period: Duration) -> Option<Revision> {
         self.0.push_back((now, revision));
         let mut due = None;
@@ -37,7 +38,7 @@ impl History {
     }
 }
 
-/// How often to look.
+/// Returns the interval between checks.
 fn pace(retention: Retention) -> Duration {
     match retention {
         Retention::Revisions(_) => REVISION_INTERVAL,
@@ -45,7 +46,7 @@ fn pace(retention: Retention) -> Duration {
     }
 }
 
-/// Compacts until it is dropped.
+/// Compacts periodically until the future is dropped.
 pub(crate) async fn keep(retention: Retention, state: Arc<State>, consensus: Arc<dyn Consensus>) {
     let mut history = History::default();
     let mut compacted = 0;

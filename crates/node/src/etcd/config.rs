@@ -1,4 +1,5 @@
-//! What the flags mean together: etcd's rules between them, in its words. Pure.
+//! Validates etcd's flags and combines them into a configuration, with etcd's rules and messages.
+//! Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,82 +17,82 @@ use crate::rpc::{Access, Limits, Login};
 /// etcd's default peer URL.
 const PEER_URL: &str = "http://localhost:2380";
 
-/// What a member is started with.
+/// The startup configuration of a member.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its name.
+    /// The member name.
     pub name: String,
-    /// Where it keeps everything.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where it listens for peers.
+    /// The URLs to listen on for peers.
     pub listen_peers: Vec<Url>,
-    /// Where it listens for clients.
+    /// The URLs to listen on for clients.
     pub listen_clients: Vec<Url>,
-    /// Where it listens for those who want metrics.
+    /// The URLs to listen on for metrics requests.
     pub listen_metrics: Vec<Url>,
-    /// What it tells peers.
+    /// The advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// What it tells clients.
+    /// The advertised client URLs.
     pub client_urls: Vec<String>,
     /// The members of a new cluster, by name, with their peer URLs.
     pub initial: BTreeMap<String, Vec<String>>,
-    /// Whether to join a cluster that runs.
+    /// Whether to join a running cluster.
     pub joins: bool,
-    /// Tells clusters apart.
+    /// The token that distinguishes clusters.
     pub cluster_token: String,
-    /// Times and sizes.
+    /// Timing and size settings.
     pub etcd: EtcdArgs,
-    /// How much history is kept.
+    /// The amount of history to keep.
     pub retention: Option<Retention>,
-    /// How users log in.
+    /// The user authentication settings.
     pub login: Login,
-    /// What they get for it.
+    /// The kind of token that authenticated users receive.
     pub auth_token: AuthToken,
-    /// Who may ask over plain HTTP.
+    /// The access rules for plain HTTP.
     pub access: Access,
-    /// For clients.
+    /// The TLS settings for clients.
     pub client_security: Security,
-    /// For peers.
+    /// The TLS settings for peers.
     pub peer_security: Security,
     /// Whether to become the only member.
     pub force_new_cluster: bool,
-    /// How it logs.
+    /// The logging settings.
     pub log: LogConfig,
 }
 
-/// How much history is kept.
+/// The amount of history to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// That of this time.
+    /// Keep the history of this period.
     Period(Duration),
-    /// So many revisions.
+    /// Keep this number of revisions.
     Revisions(i64),
 }
 
-/// Files and rules of TLS.
+/// TLS files and settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Security {
-    /// Certificate to answer with.
+    /// The server certificate.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The key of the server certificate.
     pub key: Option<PathBuf>,
-    /// Certificate to ask with, if it is another one.
+    /// The client certificate, if it differs from the server certificate.
     pub client_cert: Option<PathBuf>,
-    /// Its key.
+    /// The key of the client certificate.
     pub client_key: Option<PathBuf>,
-    /// CA of those who connect.
+    /// The CA for verifying incoming connections.
     pub trusted_ca: Option<PathBuf>,
-    /// Whether those who connect must have a certificate.
+    /// Whether incoming connections must present a certificate.
     pub client_cert_auth: bool,
-    /// Whether to make a certificate.
+    /// Whether to generate a certificate.
     pub auto: bool,
-    /// Names of which a certificate must have one; none: any.
+    /// The allowed common names. If empty, any name is allowed.
     pub allowed_cn: Vec<String>,
-    /// The versions of TLS.
+    /// The enabled TLS versions.
     pub versions: Versions,
 }
 
-/// The versions of TLS that are spoken.
+/// The enabled TLS versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Versions {
     /// 1.2 and 1.3.
@@ -104,28 +105,28 @@ pub enum Versions {
 }
 
 impl Security {
-    /// Whether there is a certificate, or will be.
+    /// Returns whether a certificate is configured or will be generated.
     pub fn is_set(&self) -> bool {
         self.cert.is_some() || self.auto
     }
 }
 
-/// How a member logs.
+/// The logging settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The least that is logged: a level of `tracing`.
+    /// The minimum `tracing` level to log.
     pub level: &'static str,
-    /// JSON, or words.
+    /// Whether to log JSON rather than console text.
     pub json: bool,
-    /// Where to.
+    /// The log destinations.
     pub outputs: Vec<String>,
 }
 
 impl Config {
-    /// Reads the values.
+    /// Builds the configuration from the flag values.
     ///
     /// # Errors
-    /// What is wrong, with the flag and where it was given.
+    /// Fails if a value is invalid. The message names the flag and where it was set.
     pub fn new(values: &Values) -> Result<Self, Failure> {
         let name = values.text("name").to_owned();
         let urls = |flag: &str| {
@@ -200,18 +201,18 @@ impl Config {
         }
         let tls = self.listen_peers.iter().any(|url| url.tls);
         if self.listen_peers.iter().any(|url| url.tls != tls) {
-            return Err(values.bad("listen-peer-urls", "http and https together are not served"));
+            return Err(values.bad("listen-peer-urls", "mixing http and https URLs is not supported"));
         }
         self.etcd.check().map_err(|why| Failure::new(ExitCode::BadInput, why))
     }
 
-    /// Whether peers speak TLS.
+    /// Returns whether peer connections use TLS.
     pub fn peers_speak_tls(&self) -> bool {
         self.listen_peers.iter().any(|url| url.tls)
     }
 }
 
-/// The members of a new cluster; by default this one alone.
+/// Returns the members of a new cluster; by default only this one.
 fn initial(
     values: &Values,
     name: &str,
@@ -230,7 +231,7 @@ fn initial(
         let url = Url::parse(url).map_err(|why| values.bad(flag, why))?;
         let taken = members.values().any(|urls| urls.contains(&url.text));
         if taken {
-            return Err(values.bad(flag, format!("{} is there twice", url.text)));
+            return Err(values.bad(flag, format!("{} is listed twice", url.text)));
         }
         members.entry(name.to_owned()).or_default().push(url.text);
     }
@@ -242,7 +243,7 @@ fn initial(
             format!("couldn't find local name \"{name}\" in the initial cluster configuration");
         return Err(values.bad(flag, why));
     };
-    // Names of one host stand for each other in etcd; the texts must agree here.
+    // etcd treats different names of one host as equal; here the URLs must match exactly.
     if own != peer_urls {
         let why = format!(
             "has {name}={} but --initial-advertise-peer-urls={}",
@@ -281,7 +282,7 @@ fn times(values: &Values) -> Result<EtcdArgs, Failure> {
 fn limits(values: &Values) -> Result<Limits, Failure> {
     let mut limits = Limits::default();
     let mut set = |flag: &str, set: fn(&mut Limits, u64) -> Result<(), String>| {
-        // What is not given keeps our own default.
+        // An unset flag keeps our own default.
         if !values.is_given(flag) {
             return Ok(());
         }
@@ -296,7 +297,7 @@ fn limits(values: &Values) -> Result<Limits, Failure> {
     Ok(limits)
 }
 
-/// 0 is etcd's default, and a number below it none.
+/// Parses the quota. 0 means etcd's default, and a negative number means unlimited.
 fn quota(values: &Values) -> Result<u64, Failure> {
     let flag = "quota-backend-bytes";
     let text = values.text(flag);
@@ -311,7 +312,7 @@ fn login(values: &Values) -> Result<Login, Failure> {
     let cost = values.number("bcrypt-cost")?;
     let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
     let bcrypt_cost =
-        bcrypt_cost.ok_or_else(|| values.bad("bcrypt-cost", format!("{cost} is not 4 to 31")))?;
+        bcrypt_cost.ok_or_else(|| values.bad("bcrypt-cost", format!("{cost} is not between 4 and 31")))?;
     let seconds = values.number("auth-token-ttl")?;
     if seconds == 0 {
         return Err(values.bad("auth-token-ttl", "must be above 0"));
@@ -332,7 +333,7 @@ fn retention(values: &Values) -> Result<Option<Retention>, Failure> {
         },
         "periodic" => {
             let period = match number {
-                // etcd's rule: a number alone is hours.
+                // As in etcd, a bare number means hours.
                 Ok(hours) => u64::try_from(hours)
                     .map(|hours| Duration::from_secs(hours.saturating_mul(3600)))
                     .map_err(|_| values.bad(flag, "must not be negative"))?,
@@ -383,7 +384,7 @@ fn versions(values: &Values) -> Result<Versions, Failure> {
         ("TLS1.3", "" | "TLS1.3") => Ok(Versions::Tls13),
         _ => {
             Err(values
-                .bad("tls-min-version", format!("`{min}` to `{max}` is not TLS1.2 to TLS1.3")))
+                .bad("tls-min-version", format!("`{min}` to `{max}` is not a valid range within TLS1.2 to TLS1.3")))
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The data directory of a stand-alone member: `<data-dir>/member`, with what the member is.
+//! The data directory of a stand-alone member: `<data-dir>/member`, including the member's
+//! identity.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,41 +11,44 @@ use crate::node::identity::hex_number;
 use crate::pki::files;
 use crate::store::types::{ClusterId, MemberId, MemberRecord};
 
-/// The newest format that is read here.
+/// The newest format that this version can read.
 const FORMAT: u32 = 1;
 
-/// Where a member's data is made before it is put in place, in the data directory.
+/// The staging directory, inside the data directory, in which a member's data is built before it is
+/// moved into place.
 pub(crate) const PART: &str = "member.part";
 
-/// The file that says who the member is.
+/// The name of the identity file.
 const IDENTITY: &str = "identity.json";
 
-/// Who the member is.
+/// The identity of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// Format of this file.
     pub(crate) format: u32,
-    /// Its cluster.
+    /// The cluster ID.
     #[serde(with = "hex_number")]
     pub(crate) cluster: ClusterId,
-    /// Its number.
+    /// The member ID.
     #[serde(with = "hex_number")]
     pub(crate) member: MemberId,
-    /// The voters that its cluster began with; none when it joined one.
+    /// The cluster's initial voters; empty if the member joined an existing cluster.
     #[serde(default)]
     pub(crate) initial: Vec<MemberRecord>,
-    /// Whether it was removed from the cluster.
+    /// Whether the member was removed from the cluster.
     #[serde(default)]
     pub(crate) removed: bool,
 }
 
 impl Identity {
-    /// A member of a cluster that begins with `initial`, or of one that is there when it is empty.
+    /// Creates a member of a new cluster with the voters `initial`, or of an existing cluster if
+    /// `initial` is empty.
     pub(crate) fn new(cluster: ClusterId, member: MemberId, initial: Vec<MemberRecord>) -> Self {
         Self { format: FORMAT, cluster, member, initial, removed: false }
     }
 
-    /// The same with its membership on disk already: nothing begins when it starts.
+    /// Marks the membership as already on disk, so that the member does not bootstrap when it
+    /// starts.
     pub(crate) fn restored(self) -> Self {
         Self { initial: Vec::new(), ..self }
     }
@@ -55,17 +59,17 @@ impl Identity {
 pub(crate) struct DataDir(PathBuf);
 
 impl DataDir {
-    /// At `path`.
+    /// Wraps the data directory at `path`.
     pub(crate) fn new(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
-    /// Where log, snapshots and checkpoint are.
+    /// Returns the directory of the log, snapshots and checkpoint.
     pub(crate) fn member(&self) -> PathBuf {
         self.0.join("member")
     }
 
-    /// Where certificates are that were made.
+    /// Returns the directory of generated certificates.
     pub(crate) fn made(&self, side: &str) -> PathBuf {
         self.0.join("fixtures").join(side)
     }
@@ -74,10 +78,10 @@ impl DataDir {
         self.member().join(IDENTITY)
     }
 
-    /// Who the member is; `None` without data.
+    /// Reads the member's identity. Returns `None` if there is no data.
     ///
     /// # Errors
-    /// The data is another program's, or cannot be read.
+    /// Fails if the data belongs to another program or cannot be read.
     pub(crate) fn read(&self) -> Result<Option<Identity>, Failure> {
         let path = self.identity();
         let bad = |why: String| Failure::new(ExitCode::Error, format!("{}: {why}", path.display()));
@@ -98,19 +102,19 @@ impl DataDir {
         Ok(Some(identity))
     }
 
-    /// Writes who the member is.
+    /// Writes the member's identity.
     pub(crate) fn write(&self, identity: &Identity) -> io::Result<()> {
         files::private_directory(&self.member())?;
         Self::write_into(&self.member(), identity)
     }
 
-    /// Writes who a member is into a directory that will be its [`Self::member`].
+    /// Writes an identity into a directory that will become [`Self::member`].
     pub(crate) fn write_into(member: &Path, identity: &Identity) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
         files::write_private(&member.join(IDENTITY), &text)
     }
 
-    /// Whether etcd itself wrote here.
+    /// Returns whether the directory contains data written by upstream etcd.
     fn is_etcds(&self) -> bool {
         self.member().join("snap/db").exists()
     }
@@ -119,8 +123,8 @@ impl DataDir {
         let message =
             format!("{} holds data of etcd itself, which has another format", self.0.display());
         Failure::new(ExitCode::Refused, message).hint(
-            "`etcdctl snapshot restore` makes data of this program's from member/snap/db (with --skip-hash-check) or a \
-             snapshot, in another --data-dir",
+            "convert it with `etcdctl snapshot restore` into another --data-dir, from \
+                 member/snap/db (with --skip-hash-check) or from a snapshot",
         )
     }
 }

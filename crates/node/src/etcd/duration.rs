@@ -1,8 +1,8 @@
-//! Times as etcd's flags write them.
+//! Parses the durations in etcd's flags.
 
 use std::time::Duration;
 
-/// Go's durations: `10m`, `1h30m`, `1.5s`, `300ms`.
+/// Parses a Go duration: `10m`, `1h30m`, `1.5s`, `300ms`.
 pub(super) fn parse(text: &str) -> Result<Duration, String> {
     let bad = || format!("`{text}` is not a duration");
     let mut total = Duration::ZERO;

@@ -1,11 +1,11 @@
-//! The numbers of clusters and members, made of URLs and the cluster's token exactly as etcd makes them
-//! (`server/etcdserver/api/membership`): the same configuration gives the same numbers.
+//! Derives cluster and member IDs from the URLs and the cluster token exactly as etcd does
+//! (`server/etcdserver/api/membership`), so the same configuration gives the same IDs.
 
 use sha1::{Digest, Sha1};
 
 use crate::store::types::{ClusterId, MemberId};
 
-/// The number of a member of a new cluster.
+/// Returns the ID of a member of a new cluster.
 pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {
     let mut sorted = peer_urls.to_vec();
     sorted.sort();
@@ -17,7 +17,7 @@ pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {
     number(hash)
 }
 
-/// The number of a new cluster.
+/// Returns the ID of a new cluster.
 pub(crate) fn cluster(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
@@ -28,7 +28,7 @@ pub(crate) fn cluster(members: &[MemberId]) -> ClusterId {
     number(hash)
 }
 
-/// The first eight bytes, big endian.
+/// Returns the first eight bytes of the hash as a big-endian integer.
 fn number(hash: Sha1) -> u64 {
     hash.finalize().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

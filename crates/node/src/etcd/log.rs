@@ -1,4 +1,5 @@
-//! Log lines as etcd writes them: zap's JSON, or its words. Scripts and test harnesses wait for them.
+//! Logging in etcd's formats: zap's JSON or console output. Scripts and test harnesses wait for
+//! these lines.
 
 use std::fmt;
 use std::fs::OpenOptions;
@@ -18,13 +19,13 @@ use tracing_subscriber::registry::LookupSpan;
 use super::config::LogConfig;
 use crate::error::{ExitCode, Failure};
 
-/// Sets up the log of this process.
+/// Initializes logging for this process.
 ///
 /// # Errors
-/// A file cannot be opened, or there is a log already.
+/// Fails if a log file cannot be opened or logging is already initialized.
 pub fn set_up(config: &LogConfig) -> Result<(), Failure> {
     let level = config.level;
-    // Each of our crates begins with this name.
+    // The name of each of our crates starts with this prefix.
     let filter = EnvFilter::new(format!("warn,openraft=error,k3sup_rs={level}"));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -33,7 +34,7 @@ pub fn set_up(config: &LogConfig) -> Result<(), Failure> {
     builder.try_init().map_err(|error| Failure::new(ExitCode::Error, error.to_string()))
 }
 
-/// Where lines go: to each of the outputs.
+/// Returns a writer that writes to all outputs.
 fn writer(outputs: &[String]) -> Result<BoxMakeWriter, Failure> {
     let mut writers = outputs.iter().map(|output| one_writer(output));
     let none = || Failure::new(ExitCode::BadInput, "--log-outputs: give an output");
@@ -100,7 +101,7 @@ where
     }
 }
 
-/// An event's text, and the rest.
+/// An event's message and its other fields.
 #[derive(Default)]
 struct Fields {
     message: String,

@@ -1,12 +1,17 @@
-//! A stand-alone member of the store under etcd's own command line: `k3sup-rs etcd`, or the binary
-//! called `etcd`.
+//! A stand-alone member of the store with etcd's command line: `k3sup-rs etcd`, or the binary
+//! invoked as `etcd`.
 //!
-//! [`flags`] is the table of what etcd takes, [`source`] collects values of command line, environment
-//! and file, [`config`] is what they mean together, `urls` and `ids` are etcd's rules for both,
-//! `security` makes TLS of files, [`tokens`] what users log in for, `data` is the data directory, `compactor` compacts, and
-//! [`server`] puts it all together.
+//! - [`flags`]: the table of etcd's flags.
+//! - [`source`]: collects values from the command line, environment and file.
+//! - [`config`]: validates and combines the values.
+//! - `urls`, `ids`: etcd's rules for URLs and IDs.
+//! - `security`: builds TLS configurations from files.
+//! - [`tokens`]: authentication tokens.
+//! - `data`: the data directory.
+//! - `compactor`: automatic compaction.
+//! - [`server`]: runs the member.
 //!
-//! Knows nothing of K3s: no supervisor, no nodes, no token.
+//! This module is independent of K3s: it has no supervisor, nodes or join token.
 
 pub(crate) mod compactor;
 pub mod config;

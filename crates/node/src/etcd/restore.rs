@@ -1,5 +1,5 @@
-//! The data directory of a member of a new cluster from a snapshot, before the member runs: what
-//! `etcdutl snapshot restore` does.
+//! Creates the data directory of a new cluster's member from a snapshot, offline, like
+//! `etcdutl snapshot restore`.
 
 use std::path::{Path, PathBuf};
 
@@ -15,26 +15,28 @@ use crate::store::fs::{remove_dir_all, sync_dir};
 use crate::store::state::State;
 use crate::store::types::{Command, Revision};
 
-/// How to restore.
+/// The options of a restore.
 #[derive(Clone, Debug)]
 pub struct Restore {
-    /// The snapshot: etcd's, K3s's or this program's own.
+    /// The snapshot, from etcd, K3s or k3sup-rs.
     pub snapshot: PathBuf,
-    /// Whether the hash behind it counts.
+    /// Whether to verify the snapshot's trailing hash.
     pub check: HashCheck,
-    /// By how much revisions go on further, so that clients who saw later ones than the snapshot has see none twice.
+    /// The amount to add to the revision, so that clients that saw later revisions than the
+    /// snapshot's never see one reused.
     pub bump: Revision,
-    /// Whether everything before the last revision is compacted: watchers from before start anew.
+    /// Whether to compact everything before the last revision, which forces earlier watchers to
+    /// restart.
     pub compact: bool,
 }
 
 impl Restore {
-    /// Makes the data directory of the member that `config` tells of. All members that it names have
-    /// to be restored from the same snapshot; they form a new cluster when they are started. Gives the
-    /// revision. Blocks on the disk.
+    /// Creates the data directory of the member that `config` describes, and returns the revision.
+    /// All members in `config` must be restored from the same snapshot; they form a new cluster
+    /// when started. Blocks on disk I/O.
     ///
     /// # Errors
-    /// There is data already, or the snapshot cannot be used.
+    /// Fails if data already exists or the snapshot is unusable.
     pub fn run(&self, config: &Config) -> Result<Revision, Failure> {
         check_empty(&config.data_dir)?;
         let loaded = load(&self.snapshot, self.check)?;
@@ -60,7 +62,8 @@ impl Restore {
     }
 }
 
-/// A directory with anything in it is somebody's, except what a restore left that was cut off: that goes.
+/// Checks that the directory is empty. Leftovers of an interrupted restore are allowed and are
+/// removed.
 fn check_empty(dir: &Path) -> Result<(), Failure> {
     let is_part = |entry: std::io::Result<std::fs::DirEntry>| {
         entry.is_ok_and(|entry| entry.file_name() == PART)
@@ -77,7 +80,8 @@ fn check_empty(dir: &Path) -> Result<(), Failure> {
     Err(Failure::new(ExitCode::Refused, message).hint("give another --data-dir"))
 }
 
-/// What a cluster of servers agreed on is none of a stand-alone member's.
+/// Returns the commands that delete the system records of a server cluster, which do not apply to a
+/// stand-alone member.
 fn foreign(state: &State) -> Vec<Command> {
     let records = state.system_prefix("").into_iter();
     records.map(|(key, _)| Command::SystemPut { key, value: None, expect: None }).collect()

@@ -1,5 +1,5 @@
-//! TLS of the files that etcd's flags name. Files that change are taken up while the member runs, as
-//! etcd does.
+//! Builds TLS configurations from the files named by etcd's flags. As in etcd, changed files are
+//! reloaded while the member runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,18 +20,18 @@ use crate::pki::{KeyPairPem, PkiError, files};
 use crate::raft::{Identify, PeerClaim, PeerTls};
 use crate::secret::Secret;
 
-/// How often files are looked at for changes.
+/// The interval at which the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A made certificate that holds for fewer days is made anew.
+/// A generated certificate with fewer days left is regenerated.
 const DAYS_LEFT_MIN: u64 = 30;
 
-/// One side's certificates and CAs, and the files they come from.
+/// The loaded certificates and CAs for either clients or peers, with their source files.
 pub(crate) struct Armed {
     security: Security,
-    /// To answer with.
+    /// The server certificate.
     served: Pair,
-    /// To ask with, when it is another one.
+    /// The client certificate, if it differs from the server certificate.
     asked: Option<Pair>,
     roots: Option<Arc<Roots>>,
 }
@@ -57,8 +57,8 @@ impl Pair {
 }
 
 impl Armed {
-    /// Reads the files; makes a certificate for the hosts of `urls` in `made` when it is to. `None`
-    /// without a certificate.
+    /// Reads the files. With auto TLS, generates a certificate for the hosts of `urls` in the
+    /// directory `made`. Returns `None` if there is no certificate.
     pub(crate) fn open(
         security: &Security,
         urls: &[Url],
@@ -83,13 +83,13 @@ impl Armed {
         Ok(Some(Self { security: security.clone(), served, asked, roots }))
     }
 
-    /// For incoming connections of clients. A CA is there to be asked for, as in etcd: with one,
-    /// everybody needs a certificate of it.
+    /// Returns the configuration for incoming client connections. As in etcd, setting a CA requires
+    /// every client to present a certificate signed by it.
     pub(crate) fn server(&self) -> Result<Arc<ServerConfig>, Failure> {
         self.answering(&ALPN_HTTP)
     }
 
-    /// For connections between members.
+    /// Returns the configuration for connections between members.
     pub(crate) fn peering(&self) -> Result<PeerTls, Failure> {
         let shown = self.asked.as_ref().unwrap_or(&self.served).shown.clone();
         let client = match &self.roots {
@@ -113,7 +113,7 @@ impl Armed {
             .map_err(|error| unusable(&self.served.cert, &error))
     }
 
-    /// The names that a peer's certificate may have.
+    /// Returns the check of a peer certificate's common name, if names are restricted.
     fn identify(&self) -> Option<Identify> {
         let allowed = self.security.allowed_cn.clone();
         if allowed.is_empty() {
@@ -125,7 +125,7 @@ impl Armed {
         }))
     }
 
-    /// Takes up files that change, until it is dropped.
+    /// Reloads changed files until the future is dropped.
     pub(crate) async fn watch(self) {
         let mut seen = self.stamps();
         loop {
@@ -136,12 +136,12 @@ impl Armed {
             }
             match self.reload() {
                 Ok(()) => {
-                    tracing::info!("certificates changed and were read again");
+                    tracing::info!("certificates changed and were reloaded");
                     seen = now;
                 }
-                // Half of them may be written only.
+                // The files may be only partly written.
                 Err(failure) => {
-                    tracing::warn!("certificates stay as they were: {}", failure.message);
+                    tracing::warn!("cannot reload the certificates, keeping the previous ones: {}", failure.message);
                 }
             }
         }
@@ -156,7 +156,7 @@ impl Armed {
         Ok(())
     }
 
-    /// When each file was written.
+    /// Returns the modification time of each file.
     fn stamps(&self) -> Vec<Option<std::time::SystemTime>> {
         let pairs = std::iter::once(&self.served).chain(&self.asked);
         let paths = pairs.flat_map(|pair| [&pair.cert, &pair.key]).chain(&self.security.trusted_ca);
@@ -164,7 +164,8 @@ impl Armed {
     }
 }
 
-/// A certificate that nobody signed but its own CA, whose key is gone; kept for the next start.
+/// Generates a certificate signed by a throwaway CA whose key is discarded. The certificate is
+/// reused on the next start.
 fn make(urls: &[Url], directory: &Path) -> Result<(PathBuf, PathBuf), Failure> {
     let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
     let holds = |pem: String| {

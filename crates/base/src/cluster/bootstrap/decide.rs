@@ -1,4 +1,4 @@
-//! The decision itself.
+//! The bootstrap decision for the members of the store.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use crate::cluster::quorum::quorum;
 use crate::cluster::safety::{Rule, SafetyFinding, node_of};
 use crate::cluster::view::{ClusterView, Datastore, DiskView};
 
-/// Decides what each member of the store must do. `servers` are all of them in the inventory, in its order;
-/// `trust_absent` says that a person vouches for the unreachable ones having no data.
+/// Decides what each member of the store must do. `servers` lists all members in inventory order.
+/// `trust_absent` means that the user confirms that the unreachable servers have no data.
 ///
 /// # Errors
-/// It would not be safe; all findings at once.
+/// Returns all safety findings at once if proceeding would be unsafe.
 pub(super) fn decide_members(
     servers: &[Observation],
     trust_absent: bool,
@@ -31,12 +31,12 @@ pub(super) fn decide_members(
     Ok(plan)
 }
 
-/// Data that still counts: of a member that was not removed.
+/// Returns the server's data, unless its member was removed or has no cluster ID.
 pub(super) fn data(server: &Observation) -> Option<&DiskView> {
     server.disk.as_ref().filter(|disk| !disk.removed && !disk.cluster_id.is_empty())
 }
 
-/// The cluster that a server belongs to, by its running node or else by its disk.
+/// Returns the server's cluster ID, from its running node or else from its disk.
 fn cluster_of(server: &Observation) -> Option<&str> {
     let live = server.view.as_ref().map(|view| view.cluster_id.as_str());
     live.filter(|id| !id.is_empty()).or_else(|| data(server).map(|disk| disk.cluster_id.as_str()))
@@ -55,8 +55,8 @@ fn one_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
     let parts: Vec<String> = ids.iter().map(|id| format!("{} of cluster {id}", of(id))).collect();
     let message = format!("servers hold data of different clusters: {}", parts.join(", "));
     Some(SafetyFinding::new(Rule::TwoClusters, message).hint(
-        "nothing was touched; keep the cluster that has your data, and set the data directory of the \
-         other servers aside (or `k3sup-rs reset --limit` them)",
+        "nothing was changed; keep the cluster that has your data, and move the data \
+             directory of the other servers aside (or `k3sup-rs reset --limit` them)",
     ))
 }
 
@@ -66,10 +66,11 @@ fn one_store(servers: &[Observation]) -> Option<SafetyFinding> {
         |server: &&Observation| server.view.as_ref().is_some_and(|view| are_apart(view, main));
     let name = &servers.iter().find(is_apart)?.name;
     let others: Vec<&str> = main.members.iter().map(|member| node_of(&member.name)).collect();
-    let message = format!("{name} runs a store apart from that of {}", others.join(", "));
+    let message = format!("{name} runs a store separate from that of {}", others.join(", "));
     Some(SafetyFinding::new(Rule::TwoClusters, message).hint(format!(
-        "nothing was touched; see with kubectl on each which has your data; `k3sup-rs replace {name}` sets \
-         that server's data aside and joins it to the others"
+        "nothing was changed; use kubectl on each server to find which one has your data; \
+             `k3sup-rs replace {name}` moves that server's data aside and joins it to the \
+             others"
     )))
 }
 
@@ -89,8 +90,8 @@ pub(super) fn one_ca(servers: &[Observation]) -> Option<SafetyFinding> {
     )
 }
 
-/// K3s before 1.19 kept its data in Dqlite, and no later K3s can read that (K3s's documentation of
-/// embedded etcd).
+/// Refuses Dqlite data. K3s used Dqlite before 1.19, and no later release can read it (see the K3s
+/// documentation on embedded etcd).
 pub(super) fn dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
     let has = |server: &&Observation| {
         server.disk.as_ref().is_some_and(|disk| disk.datastore == Datastore::Dqlite)
@@ -100,25 +101,28 @@ pub(super) fn dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
         return None;
     }
     let message = format!(
-        "{} has data in Dqlite, and there is no way from Dqlite to etcd: it would be lost",
+        "{} has data in Dqlite, which cannot be migrated to etcd and would be lost",
         names(found.into_iter())
     );
     Some(SafetyFinding::new(Rule::UnsupportedData, message).hint(
-        "nothing was touched; save the cluster's objects with kubectl, set server/db aside in the data \
-         directory, run again, and apply them to the new cluster",
+        "nothing was changed; export the cluster's objects with kubectl, move server/db \
+             aside in the data directory, run again, and apply the objects to the new cluster",
     ))
 }
 
-/// Nobody has data: the first server founds, the others join it.
+/// Plans a new cluster when no server has data: the first server initializes it, and the others
+/// join.
 fn found(servers: &[Observation], trust_absent: bool) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
     let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
     if !absent.is_empty() && !trust_absent {
         let message = format!(
-            "no reachable server has data, but {} cannot be looked at and may hold the cluster's",
+            "no reachable server has data, but {} cannot be inspected and may hold the \
+                 cluster's data",
             names(absent.iter().copied())
         );
         return Err(vec![SafetyFinding::new(Rule::MayHaveData, message).hint(
-            "make it reachable, or take it out of the inventory if it never was part of the cluster",
+            "make it reachable, or remove it from the inventory if it was never part of \
+                 the cluster",
         )]);
     }
     if let Some(refusal) = removed_from_elsewhere(servers) {
@@ -137,23 +141,23 @@ fn found(servers: &[Observation], trust_absent: bool) -> Result<BootstrapPlan, V
     Ok(BootstrapPlan { steps: servers.iter().map(step).collect(), ..BootstrapPlan::default() })
 }
 
-/// A member was removed from a cluster that none of the servers has: it lives on elsewhere, and what
-/// looks like a new cluster here may be a wrong inventory.
+/// Refuses a server that was removed from a cluster to which none of the servers belongs. That
+/// cluster still exists elsewhere, so the inventory may be wrong.
 fn removed_from_elsewhere(servers: &[Observation]) -> Option<SafetyFinding> {
     let removed = |server: &&Observation| server.disk.as_ref().is_some_and(|disk| disk.removed);
     let server = servers.iter().find(removed)?;
     let cluster = server.disk.as_ref().map(|disk| disk.cluster_id.as_str()).unwrap_or_default();
     let message = format!(
-        "{} was removed from cluster {cluster}, which no server of the inventory has",
+        "{} was removed from cluster {cluster}, to which no server in the inventory belongs",
         server.name
     );
     Some(SafetyFinding::new(Rule::MayHaveData, message).hint(
-        "add that cluster's servers to the inventory, or `k3sup-rs reset --limit` this server to found \
-         a new cluster",
+        "add that cluster's servers to the inventory, or `k3sup-rs reset --limit` this \
+             server to create a new cluster",
     ))
 }
 
-/// There is a cluster: start what has data, then let the others join.
+/// Plans for an existing cluster: the servers with data start, then the others join.
 fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
     let view = best_view(servers);
     if let Some(refusal) = view.and_then(|view| lost_for_good(servers, view)) {
@@ -178,12 +182,12 @@ fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<Saf
         }
     };
     let mut steps: Vec<Step> = actions.iter().map(step).collect();
-    // Stable: within a kind the inventory's order is kept.
+    // The sort is stable, so each group keeps the inventory order.
     steps.sort_by_key(|step| matches!(step.action, Action::Join | Action::Rejoin));
     Ok(BootstrapPlan { cluster_id: Some(id), steps, warnings: Vec::new() })
 }
 
-/// The view of a server whose leader has a quorum, else any.
+/// Returns the view of a server whose leader has a quorum, or else any view.
 fn best_view(servers: &[Observation]) -> Option<&ClusterView> {
     crate::cluster::apart::best_view(servers.iter().filter_map(|server| server.view.as_ref()))
 }
@@ -196,8 +200,8 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
         return Action::Migrate;
     }
     if let (Some(live), Some(_)) = (&server.view, &server.disk) {
-        // A node that runs but is not ready yet is waited for as one that is started. One that runs
-        // although its disk was taken away under it is none.
+        // A running node that is not ready yet is awaited like one that was just started. A running
+        // node whose disk was removed does not count as a member.
         return if live.ready { Action::None } else { Action::Start };
     }
     match (&server.disk, data(server)) {
@@ -212,16 +216,16 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
     }
 }
 
-/// Members of this server's earlier lives. The node removes them when it joins, through whichever
-/// server it joins by; they are named here so that the plan shows it.
+/// Returns the IDs of this server's previous members. The node removes them itself when it joins,
+/// through any server; they are listed here so that the plan shows the removal.
 fn earlier_lives(server: &Observation, view: Option<&ClusterView>) -> Vec<String> {
     let members = view.map(|view| view.members.as_slice()).unwrap_or_default();
     let own = members.iter().filter(|member| node_of(&member.name) == server.node());
     own.map(|member| member.id.clone()).collect()
 }
 
-/// A cluster without a leader that cannot get one back: fewer voters are left than a quorum, even
-/// when every server that has data is started.
+/// Detects a leaderless cluster that cannot regain its quorum, even if every server with data is
+/// started.
 fn lost_for_good(servers: &[Observation], view: &ClusterView) -> Option<SafetyFinding> {
     if view.leader_id.is_some() {
         return None;
@@ -236,11 +240,12 @@ fn lost_for_good(servers: &[Observation], view: &ClusterView) -> Option<SafetyFi
         return None;
     }
     let message = format!(
-        "the cluster has {} voters and needs {needed} of them; only {left} can be brought back",
+        "the cluster has {} voters and needs {needed} of them; only {left} can be recovered",
         voters.len()
     );
     Some(SafetyFinding::new(Rule::QuorumLost, message).hint(
-        "bring back the disks of the missing servers; nothing was touched, and what is left is not lost",
+        "recover the disks of the missing servers; nothing was changed, and the remaining \
+             data is intact",
     ))
 }
 
@@ -269,7 +274,7 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
 }
 
 pub(super) fn left_out<'a>(absent: impl Iterator<Item = &'a Observation>) -> SafetyFinding {
-    let message = format!("{} cannot be reached and is left as it is", names(absent));
+    let message = format!("{} cannot be reached and is left unchanged", names(absent));
     SafetyFinding::new(Rule::LeftOut, message)
 }
 

@@ -1,5 +1,5 @@
-//! Servers of K3s whose data is in a datastore outside of them: nobody founds and nobody is a member;
-//! each that does not run is set up and started.
+//! The bootstrap decision for K3s servers with an external datastore. No server initializes a store
+//! or is a member; each server that is not running is configured and started.
 
 use super::decide::{data, dqlite, left_out, names, one_ca};
 use super::{Action, BootstrapPlan, Observation, Step};
@@ -8,8 +8,8 @@ use crate::cluster::safety::{Rule, SafetyFinding};
 /// Decides what each server must do when all of them use one external datastore.
 ///
 /// # Errors
-/// A server has a store of its own: K3s would go on with that and ignore the external one, and there
-/// is no way from the one to the other.
+/// Fails if a server has a local store: K3s would keep using it and ignore the external one, and
+/// there is no migration between the two.
 pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
     let checks = [one_ca(servers), dqlite(servers), own_store(servers)];
     let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
@@ -37,20 +37,20 @@ fn own_store(servers: &[Observation]) -> Option<SafetyFinding> {
         return None;
     }
     let message = format!(
-        "{} has a store of its own, and `datastore_endpoint` names an external one: K3s would go on \
-         with its own, and there is no way from one to the other",
+        "{} has a local store, but `datastore_endpoint` names an external one: K3s would \
+             keep using the local store, and there is no migration between them",
         names(found.into_iter())
     );
     Some(SafetyFinding::new(Rule::TwoDatastores, message).hint(
-        "leave `datastore_endpoint` out to keep the cluster, or `k3sup-rs reset` the servers to begin a \
-         new one on the external datastore",
+        "remove `datastore_endpoint` to keep the cluster, or `k3sup-rs reset` the servers \
+             to create a new one on the external datastore",
     ))
 }
 
 fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
     let mut warnings = Vec::new();
     if servers.len() == 1 {
-        let message = "one server alone survives no failure";
+        let message = "a single server cannot survive any failure";
         let finding = SafetyFinding::new(Rule::SingleServer, message);
         warnings.push(finding.hint("use two or more servers with an external datastore"));
     }

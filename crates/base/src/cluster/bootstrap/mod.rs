@@ -1,8 +1,10 @@
-//! Bootstrap or join: what each server must do, decided from disks and live members. Pure.
+//! Decides whether each server bootstraps or joins, based on disks and live members. Performs no
+//! I/O.
 //!
-//! Never from a host's place in a list: `cluster-init` only when no server has a datastore, and
-//! only when every server could be looked at. Else whoever has data starts, and whoever has none
-//! joins a live member; a member that the server's lost disk belonged to is removed first.
+//! The decision never depends on a host's position in a list: `cluster-init` is used only when
+//! every server could be inspected and none has a datastore. Otherwise, servers with data start,
+//! and servers without data join a live member. If a server lost its disk, its previous member is
+//! removed first.
 
 mod decide;
 mod external;
@@ -20,68 +22,69 @@ use super::view::{ClusterView, DiskView};
 pub use external::decide_external;
 pub use split::decide;
 
-/// What was seen of one server.
+/// The observed state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
-    /// Its name in the inventory.
+    /// The server's inventory name.
     pub name: String,
-    /// Its node's name, when that is another.
+    /// The node name, if it differs from the inventory name.
     pub node: Option<String>,
-    /// Whether it could be reached. When not, the rest is empty.
+    /// Whether the server was reachable. If not, the remaining fields are empty.
     pub reachable: bool,
-    /// What its data directory says; `None` without data.
+    /// The state of the data directory; `None` if there is no data.
     pub disk: Option<DiskView>,
-    /// What its running node says; `None` when none answers.
+    /// The view reported by the running node; `None` if no node responds.
     pub view: Option<ClusterView>,
-    /// It runs the API alone and is no member of the store.
+    /// Whether the server runs only the API and is not a member of the store.
     pub storeless: bool,
 }
 
 impl Observation {
-    /// What its node is called.
+    /// Returns the node name.
     fn node(&self) -> &str {
         self.node.as_deref().unwrap_or(&self.name)
     }
 }
 
-/// What a server must do.
+/// The action that a server must take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// It is a member and runs.
+    /// The server is already a running member.
     None,
-    /// It has the cluster's data and is started.
+    /// The server has the cluster's data and is started.
     Start,
-    /// It founds the cluster.
+    /// The server initializes the cluster.
     Init,
-    /// It founds the cluster, and what it has in SQLite becomes the store.
+    /// The server initializes the cluster and migrates its SQLite data into the store.
     Migrate,
-    /// It has no data and joins.
+    /// The server has no data and joins.
     Join,
-    /// Its data belongs to a member that was removed: the data is set aside, then it joins.
+    /// The server's data belongs to a removed member: the data is moved aside, then the server
+    /// joins.
     Rejoin,
-    /// It cannot be reached and is left as it is.
+    /// The server is unreachable and is left unchanged.
     Absent,
 }
 
-/// What one server must do, and with whose help.
+/// One server's action, and the server that it joins through.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     /// The server.
     pub server: String,
-    /// What it does.
+    /// The action to take.
     pub action: Action,
     /// For [`Action::Join`] and [`Action::Rejoin`]: the server to join through.
     pub via: Option<String>,
-    /// Numbers (hex) of members to remove first: this server's own from an earlier life.
+    /// The hex IDs of this server's previous members, which are removed first.
     pub remove: Vec<String>,
 }
 
-/// What all servers must do, in order: those with data start together, then the others join one
-/// after another.
+/// The ordered steps for all servers: those with data start concurrently, then the others join one
+/// at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapPlan {
-    /// The cluster's number, hex; `None` before it is founded.
+    /// The cluster ID in hex; `None` before the cluster is initialized.
     pub cluster_id: Option<String>,
     /// The steps.
     pub steps: Vec<Step>,
@@ -90,12 +93,12 @@ pub struct BootstrapPlan {
 }
 
 impl BootstrapPlan {
-    /// The step of a server.
+    /// Returns the step for a server.
     pub fn step(&self, server: &str) -> Option<&Step> {
         self.steps.iter().find(|step| step.server == server)
     }
 
-    /// Whether nothing has to be done.
+    /// Returns whether there is nothing to do.
     pub fn is_settled(&self) -> bool {
         self.steps.iter().all(|step| step.action == Action::None && step.remove.is_empty())
     }

@@ -1,15 +1,16 @@
-//! Clusters that have servers for the store and servers for the API: only the first are members, found the
-//! cluster and count for a quorum. The others join and are never rebuilt: they have no data.
+//! The bootstrap decision for clusters with separate store and API servers. Only store servers are
+//! members, initialize the cluster and count toward the quorum. API servers have no data, so they
+//! only join and are never rebuilt.
 
 use super::decide::{decide_members, left_out, names};
 use super::{Action, BootstrapPlan, Observation, Step};
 use crate::cluster::safety::{Rule, SafetyFinding};
 
-/// Decides what each server must do. `servers` are all servers of the inventory, in its order;
-/// `trust_absent` says that a person vouches for the unreachable ones having no data.
+/// Decides what each server must do. `servers` lists all servers in inventory order. `trust_absent`
+/// means that the user confirms that the unreachable servers have no data.
 ///
 /// # Errors
-/// It would not be safe; all findings at once.
+/// Returns all safety findings at once if proceeding would be unsafe.
 pub fn decide(
     servers: &[Observation],
     trust_absent: bool,
@@ -20,8 +21,8 @@ pub fn decide(
     let members: Vec<Observation> =
         servers.iter().filter(|server| !server.storeless).cloned().collect();
     if members.is_empty() {
-        let message = "no server keeps the store: all of them run the API alone";
-        let hint = "give 1, 3 or 5 servers `server_role: etcd`, or none at all";
+        let message = "no server runs the store: all of them run only the API";
+        let hint = "set `server_role: etcd` on 1, 3 or 5 servers, or set no roles at all";
         return Err(vec![SafetyFinding::new(Rule::QuorumLost, message).hint(hint)]);
     }
     let mut plan = decide_members(&members, trust_absent)?;
@@ -49,7 +50,8 @@ pub fn decide(
     Ok(plan)
 }
 
-/// Servers come up in the inventory's order, and who has no store can join only when one is there.
+/// Refuses API-only servers listed before the initial server. Servers start in inventory order, and
+/// an API-only server can join only once a store exists.
 fn too_early(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFinding> {
     let founder = plan.steps.iter().find(|step| step.action == Action::Init)?;
     let before = servers.iter().take_while(|server| server.name != founder.server);
@@ -58,11 +60,11 @@ fn too_early(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFind
         return None;
     }
     let message = format!(
-        "{} runs the API alone and comes before {}, which founds the store",
+        "{} runs only the API but is listed before {}, which initializes the store",
         names(early.into_iter()),
         founder.server
     );
-    let hint = "put the servers that keep the store first in the inventory";
+    let hint = "list the servers that run the store first in the inventory";
     Some(SafetyFinding::new(Rule::QuorumLost, message).hint(hint))
 }
 
@@ -94,7 +96,7 @@ mod tests {
             ]
         );
         assert_eq!(plan.step("c1").unwrap().via.as_deref(), Some("e1"));
-        assert!(plan.warnings.is_empty(), "three members are no even number: {:?}", plan.warnings);
+        assert!(plan.warnings.is_empty(), "three members must not trigger the even-count warning: {:?}", plan.warnings);
         servers[3].view = Some(ClusterView { ready: true, ..ClusterView::default() });
         assert_eq!(decide(&servers, false).unwrap().step("c1").unwrap().action, Action::None);
     }
@@ -102,8 +104,8 @@ mod tests {
     #[test]
     fn without_a_store_before_it_no_server_of_the_api_comes_up() {
         let early = decide(&[server("c1", true), server("e1", false)], false).unwrap_err();
-        assert!(early[0].message.contains("c1 runs the API alone and comes before e1"));
+        assert!(early[0].message.contains("c1 runs only the API but is listed before e1"));
         let none = decide(&[server("c1", true)], false).unwrap_err();
-        assert!(none[0].message.contains("no server keeps the store"));
+        assert!(none[0].message.contains("no server runs the store"));
     }
 }

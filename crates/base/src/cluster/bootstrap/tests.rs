@@ -1,5 +1,5 @@
-//! Every state that a run may find, and: whatever the state, wherever it is cut off, it ends the
-//! same.
+//! Tests every state that a run may find, and that a run converges from any state wherever it is
+//! interrupted.
 
 use proptest::prelude::*;
 
@@ -7,7 +7,7 @@ use super::world::World;
 use super::*;
 use crate::cluster::safety::Rule;
 
-/// `server: action` of each step, in order.
+/// Formats each step as `server: action`, in order.
 fn shown(plan: &BootstrapPlan) -> String {
     let step = |step: &Step| {
         let via = step.via.as_ref().map_or(String::new(), |via| format!(" via {via}"));
@@ -25,7 +25,7 @@ fn run(world: &mut World) -> BootstrapPlan {
     plan
 }
 
-/// Three servers, all up.
+/// Returns a cluster of three running servers.
 fn cluster() -> World {
     let mut world = World::new(3);
     run(&mut world);
@@ -135,9 +135,10 @@ fn a_member_removed_from_a_cluster_elsewhere_does_not_found_another() {
     let findings = decide(&servers, false).unwrap_err();
     assert_eq!(
         findings[0].to_string(),
-        "may-have-data: server1 was removed from cluster ab, which no server of the inventory has"
+        "may-have-data: server1 was removed from cluster ab, to which no server in the \
+             inventory belongs"
     );
-    assert_eq!(decide(&servers, true).unwrap_err(), findings, "nobody can vouch for it");
+    assert_eq!(decide(&servers, true).unwrap_err(), findings, "`trust_absent` must not override this refusal");
 }
 
 #[test]
@@ -172,8 +173,8 @@ fn an_even_number_of_servers_and_unknown_members_are_warned_about() {
 }
 
 proptest! {
-    /// From any state that failures can make (as long as a quorum of disks is left), a run that is
-    /// cut off after any number of steps and run again ends with all servers in the one cluster.
+    /// From any failure state that leaves a quorum of disks, a run that is interrupted after any
+    /// number of steps and then repeated ends with all servers in one cluster.
     #[test]
     fn whatever_happened_and_wherever_it_is_cut_off_it_ends_the_same(
         count in 1_usize..6,
@@ -185,7 +186,7 @@ proptest! {
         let mut world = World::new(count);
         if founded {
             run(&mut world);
-            // As many disks may be lost as the cluster survives.
+            // Lose at most as many disks as the cluster tolerates.
             let mut may_lose = (count - 1) / 2;
             for (n, name) in (1..=count).map(|n| format!("server{n}")).enumerate() {
                 world.server(&name).running &= !stopped[n];
@@ -233,7 +234,7 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
 fn a_node_may_have_another_name_than_its_host() {
     let mut servers = cluster().observe();
     servers[0].name = "10.0.0.1".to_owned();
-    assert_eq!(decide(&servers, false).unwrap().warnings.len(), 1, "a member that nobody knows");
+    assert_eq!(decide(&servers, false).unwrap().warnings.len(), 1, "one member is not in the inventory");
     servers[0].node = Some("server1".to_owned());
     assert!(decide(&servers, false).unwrap().warnings.is_empty());
 }
@@ -248,5 +249,5 @@ fn a_founder_that_began_a_store_of_its_own_is_named() {
     }
     let findings = decide(&seen, false).unwrap_err();
     assert_eq!(findings[0].rule, Rule::TwoClusters);
-    assert_eq!(findings[0].message, "server1 runs a store apart from that of server2, server3");
+    assert_eq!(findings[0].message, "server1 runs a store separate from that of server2, server3");
 }

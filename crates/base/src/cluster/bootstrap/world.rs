@@ -1,5 +1,5 @@
-//! A simulated world for the tests: servers with disks and processes, a cluster's membership, and
-//! what carrying out one step does to them.
+//! A simulated cluster for the tests: servers with disks and processes, the membership, and the
+//! effect of each step on them.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,18 @@ use crate::cluster::view::{ClusterView, DiskView, MemberView};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     pub(super) reachable: bool,
-    /// Cluster number and member number on its disk.
+    /// The cluster ID and member ID on the server's disk.
     pub(super) disk: Option<(String, String)>,
     pub(super) running: bool,
 }
 
-/// Everything there is.
+/// The complete simulated state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {
     pub(super) servers: BTreeMap<String, Server>,
-    /// Voters by cluster number: member number and name.
+    /// The voters (member ID to name) of each cluster, by cluster ID.
     pub(super) members: BTreeMap<String, BTreeMap<String, String>>,
-    /// How often a cluster was founded.
+    /// The number of times that a cluster was initialized.
     pub(super) founded: usize,
     next_id: usize,
 }
@@ -40,7 +40,7 @@ impl World {
         format!("{:x}", self.next_id)
     }
 
-    /// Whether the member on this server's disk still is one, and runs.
+    /// Returns whether the server is running and its disk belongs to a current member.
     fn live_member(&self, server: &Server, cluster: &str) -> bool {
         let members = self.members.get(cluster);
         server.running
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Carries out one step; false when the world does not let it succeed now.
+    /// Executes one step. Returns false if the step cannot succeed in the current state.
     pub(super) fn carry_out(&mut self, step: &Step) -> bool {
         match step.action {
             Action::None | Action::Absent => true,
@@ -112,19 +112,20 @@ impl World {
             }
             Action::Init => {
                 let data = self.server(&step.server).disk.clone();
-                assert!(data.is_none_or(|(cluster, _)| cluster.is_empty()), "never over data");
+                assert!(data.is_none_or(|(cluster, _)| cluster.is_empty()), "must not initialize over existing data");
                 self.founded += 1;
                 let (cluster, member) = (self.fresh(), self.fresh());
                 self.enter(&step.server, &cluster, member);
                 true
             }
             Action::Join | Action::Rejoin => self.join(step),
-            // No server of this world has SQLite.
+            // No simulated server uses SQLite.
             Action::Migrate => false,
         }
     }
 
-    /// Begins a step and is cut off: a node that was to enter has a directory and no member in it.
+    /// Simulates an interrupted step: a node that was about to initialize or join has a data
+    /// directory but no member.
     pub(super) fn begin(&mut self, step: &Step) {
         let enters = matches!(step.action, Action::Init | Action::Join | Action::Rejoin);
         if enters && self.server(&step.server).disk.is_none() {
@@ -156,6 +157,6 @@ impl World {
     }
 
     pub(super) fn server(&mut self, name: &str) -> &mut Server {
-        self.servers.get_mut(name).expect("a server of this world")
+        self.servers.get_mut(name).expect("the server exists in the simulation")
     }
 }

@@ -1,26 +1,27 @@
-//! The kernel's command line on a Raspberry Pi, which keeps the memory control group off.
+//! The kernel command line on a Raspberry Pi, which disables the memory cgroup by default.
 
 use crate::protocol::Facts;
 
-/// What turns the memory control group on. The first word is the kernel's own (`cgroup_enable` of the
-/// Raspberry Pi's kernel), the second that of its older ones.
+/// The parameters that enable the memory cgroup. The first is for the current Raspberry Pi kernel
+/// (`cgroup_enable`), the second for older ones.
 pub const MEMORY_CONTROL_GROUP: &str = "cgroup_enable=memory cgroup_memory=1";
 
-/// What keeps it off: in the file, or added by the firmware, which comes first and loses.
+/// The parameter that disables the memory cgroup. It is either in the file or prepended by the
+/// firmware, in which case later parameters override it.
 const OFF: &str = "cgroup_disable=memory";
 
-/// Where the command line may be, the first one that is there: of Ubuntu 25.10 and later, of Debian 12 and
-/// later and of Ubuntu, and of older systems.
+/// Candidate paths of the command line; the first that exists is used. In order: Ubuntu 25.10 and
+/// later, Debian 12 and later and other Ubuntu releases, and older systems.
 pub const COMMAND_LINES: [&str; 3] =
     ["/boot/firmware/current/cmdline.txt", "/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
 
-/// Whether the firmware reads the kernel's command line from one of [`COMMAND_LINES`].
+/// Returns whether the firmware reads the kernel command line from one of [`COMMAND_LINES`].
 pub fn is_raspberry_pi(facts: &Facts) -> bool {
     facts.model.starts_with("Raspberry Pi")
 }
 
-/// The file's `text` with the memory control group on; `None` when it is so already. The firmware reads
-/// one line.
+/// Returns the file's `text` with the memory cgroup enabled, or `None` if it already is. The
+/// firmware reads only one line.
 pub fn with_memory_control_group(text: &str) -> Option<String> {
     let line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let before: Vec<&str> = line.split_whitespace().collect();

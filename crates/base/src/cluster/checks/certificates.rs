@@ -1,4 +1,4 @@
-//! How long each host's certificates last.
+//! Checks when each host's certificates expire.
 
 use super::finding::{Check, Finding};
 use super::limits::{CA_DAYS, LEAF_DAYS};
@@ -8,7 +8,8 @@ use crate::cluster::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
 
-/// For each host one finding for each certificate that ends soon, or one that says how long all last.
+/// Returns, for each host, one finding per certificate that expires soon, or else one with the
+/// shortest remaining validity.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     let of = |host: &HostSeen| -> Vec<Finding> {
         let found = host_certificates(scene, host).into_iter();
@@ -42,22 +43,23 @@ fn ends(scene: &Scene, host: &HostSeen, one: &CertificateView) -> Option<Finding
     let file = format!("{}/{}", host.data_dir, one.file);
     let Some(days) = left_s.map(|left| left / DAY_S) else {
         let over = (scene.now_unix_s - one.not_after_unix_s) / DAY_S;
-        let message = format!("the certificate {file} is over since {over} days");
+        let message = format!("the certificate {file} expired {over} days ago");
         return Some(Finding::bad(Check::Certificates, "over", message).action(action));
     };
     if days >= if is_ca { CA_DAYS } else { LEAF_DAYS } {
         return None;
     }
-    let message = format!("the certificate {file} ends in {days} days");
+    let message = format!("the certificate {file} expires in {days} days");
     Some(Finding::warning(Check::Certificates, format!("{days} days"), message).action(action))
 }
 
-/// Leaves are made anew at a start, when less than 120 days are left.
+/// Returns the advice for renewing a leaf certificate. Leaves are reissued at startup when fewer
+/// than 120 days remain.
 fn renew(scene: &Scene, host: &HostSeen) -> String {
     match (host.is_lab(), host.service_name.as_str()) {
         (false, service) if !service.is_empty() => {
             format!(
-                "on {}: `systemctl restart {service}`, which makes it anew; one server at a time",
+                "on {}: `systemctl restart {service}`, which renews it; one server at a time",
                 host.name
             )
         }
@@ -75,8 +77,8 @@ fn renew_ca(scene: &Scene) -> String {
             "`k3s certificate rotate-ca` on a server; see K3s's documentation".to_owned()
         }
         Distribution::Embedded => {
-            "nothing renews a CA in place: save a snapshot and make the cluster anew \
-                                   before it ends"
+            "a CA cannot be renewed in place: save a snapshot and recreate the cluster \
+                 before it expires"
                 .to_owned()
         }
     }

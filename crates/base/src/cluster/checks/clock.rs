@@ -1,16 +1,17 @@
-//! All hosts' clocks beside each other.
+//! Checks the clock skew between hosts.
 
 use super::finding::{Check, Finding};
 use super::limits::{SKEW_REFUSED_MS, SKEW_WARNED_MS};
 use super::scene::Scene;
 
-/// One finding for each host whose clock was read. The median counts, not the control machine's own
-/// clock: one host that is wrong must not make all others seem so.
+/// Returns one finding for each host whose clock was read. The reference is the median, not the
+/// control node's clock, so one wrong clock does not make all others look wrong.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     let clocks = scene.hosts.iter().filter_map(|host| Some((host, host.clock?)));
     let mut sorted: Vec<i64> = clocks.clone().map(|(_, clock)| clock.ahead_ms).collect();
     sorted.sort_unstable();
-    // Of two the earlier one: between two clocks there is no telling which is right.
+    // With an even count, use the earlier middle value: there is no way to tell which of two clocks
+    // is right.
     let Some(median) = sorted.get(sorted.len().saturating_sub(1) / 2).copied() else {
         return Vec::new();
     };
@@ -20,7 +21,7 @@ pub(super) fn check(scene: &Scene) -> Vec<Finding> {
 
 fn judge(off_ms: i64, error_ms: u64) -> Finding {
     let off = off_ms.unsigned_abs();
-    // What may be the time that asking took is not held against the clock.
+    // Do not count the measurement's round-trip uncertainty as skew.
     let sure = off.saturating_sub(error_ms);
     let sign = if off_ms < 0 { '-' } else { '+' };
     let value = format!("{sign}{}.{} s", off / 1000, off % 1000 / 100);
@@ -29,7 +30,7 @@ fn judge(off_ms: i64, error_ms: u64) -> Finding {
     }
     let way = if off_ms < 0 { "behind" } else { "ahead of" };
     let message = format!("its clock is {}.{} s {way} the median", off / 1000, off % 1000 / 100);
-    let action = "let it follow a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
+    let action = "synchronize it with a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
     if sure <= SKEW_REFUSED_MS {
         return Finding::warning(Check::Clock, value, message).action(action);
     }
@@ -62,7 +63,7 @@ mod tests {
             (vec![0, 3_000, -3_000], vec![Good, Good, Good]),
             (vec![0, 3_001, 30_000], vec![Warning, Good, Warning]),
             (vec![0, 0, 31_000], vec![Good, Good, Bad]),
-            // The control machine's clock is the wrong one.
+            // The control node's clock is the wrong one.
             (vec![3_600_000, 3_600_010, 3_600_020], vec![Good, Good, Good]),
             (vec![0, 40_000], vec![Good, Bad]),
             (vec![0, -40_000, 10], vec![Good, Bad, Good]),

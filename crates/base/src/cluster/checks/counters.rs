@@ -1,38 +1,39 @@
-//! The counters of a member, read from Prometheus' text form: etcd's names, which this store has too.
+//! Parses a member's metrics from the Prometheus text format. The built-in store uses etcd's metric
+//! names.
 
 use std::collections::BTreeMap;
 
-/// What the checks want of a member's counters.
+/// The member metrics that the checks use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// fdatasync of the log.
+    /// The durations of the log's fdatasync calls.
     pub fsync: Durations,
-    /// Writes of the applied state.
+    /// The durations of writes of the applied state.
     pub commit: Durations,
-    /// Times that the leader changed as this member saw it since it started.
+    /// The number of leader changes that this member has seen since it started.
     pub leader_changes: u64,
-    /// Proposals that failed since then.
+    /// The number of proposals that failed since the member started.
     pub proposals_failed: u64,
     /// Size of the store in bytes.
     pub store_bytes: u64,
-    /// The quota in bytes; 0 when it is not told.
+    /// The quota in bytes; 0 if it is not reported.
     pub quota_bytes: u64,
-    /// When the process started, seconds since 1970.
+    /// The process start time, in seconds since the Unix epoch.
     pub started_unix_s: u64,
 }
 
 /// A histogram of durations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// How many there were since the process started.
+    /// The number of samples since the process started.
     pub count: u64,
-    /// Upper bounds in microseconds with how many were at most that long, ascending.
+    /// The upper bounds in microseconds with their cumulative counts, in ascending order.
     buckets: Vec<(u64, u64)>,
 }
 
 impl Durations {
-    /// 99 of 100 took at most about this long, in microseconds: between the bounds of a bucket a
-    /// straight line is assumed, as Prometheus does. `None` when there were too few to say.
+    /// Estimates the 99th percentile in microseconds, interpolating linearly within a bucket as
+    /// Prometheus does. Returns `None` if there are too few samples.
     pub fn p99_us(&self) -> Option<u64> {
         if self.count < 100 {
             return None;
@@ -47,12 +48,12 @@ impl Durations {
             }
             (low, below) = (*bound, *up_to);
         }
-        // Longer than the last bound, by how much is not known.
+        // The percentile exceeds the last bound by an unknown amount.
         Some(low)
     }
 }
 
-/// Reads the text; what is not there stays 0.
+/// Parses the metrics text. Missing metrics default to 0.
 pub fn parse(text: &str) -> Counters {
     let mut single: BTreeMap<&str, f64> = BTreeMap::new();
     let mut counters = Counters::default();
@@ -86,18 +87,18 @@ pub fn parse(text: &str) -> Counters {
 
 fn bucket(durations: &mut Durations, labels: &str, value: f64) {
     let bound = labels.split_once("le=\"").and_then(|(_, rest)| rest.split_once('"'));
-    // The last bucket has no bound: its count is the whole count.
+    // The last bucket is unbounded: its count is the total count.
     let Some(bound) = bound.and_then(|(bound, _)| bound.parse::<f64>().ok()) else { return };
     if bound.is_finite() {
         durations.buckets.push((whole(bound * 1e6), whole(value)));
     }
 }
 
-/// The nearest whole number.
+/// Rounds to the nearest integer.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a cast from a float stops at the bounds of the integer"
+    reason = "a float-to-integer cast saturates"
 )]
 fn whole(value: f64) -> u64 {
     value.round() as u64
@@ -140,9 +141,9 @@ also nonsense
     #[test]
     fn a_quantile_has_bounds() {
         let of = |count, buckets: &[(u64, u64)]| Durations { count, buckets: buckets.to_vec() };
-        assert_eq!(of(99, &[(1000, 99)]).p99_us(), None, "too few to say");
+        assert_eq!(of(99, &[(1000, 99)]).p99_us(), None, "too few samples");
         assert_eq!(of(100, &[(1000, 100)]).p99_us(), Some(990));
-        assert_eq!(of(100, &[(1000, 10), (2000, 20)]).p99_us(), Some(2000), "beyond the last");
+        assert_eq!(of(100, &[(1000, 10), (2000, 20)]).p99_us(), Some(2000), "beyond the last bucket");
         assert_eq!(of(100, &[]).p99_us(), Some(0));
     }
 }

@@ -1,11 +1,11 @@
-//! What is on the servers' disks, how many servers there are, and whether they are set alike.
+//! Checks the data on the servers' disks, the number of servers, and that their settings match.
 
 use super::finding::{Check, Finding};
 use super::scene::{HostSeen, Scene};
 use crate::cluster::safety::{Rule, SafetyFinding};
 use crate::cluster::view::{Datastore, DiskView};
 
-/// All of it.
+/// Runs all checks of this module.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     let looked_at = scene.servers().filter(|host| host.lost.is_none());
     let mut findings: Vec<Finding> = looked_at.map(|host| old_data(scene, host)).collect();
@@ -17,7 +17,7 @@ pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     }
     findings.extend(scene.differences.iter().map(|difference| {
         Finding::bad(Check::Settings, "different", difference.clone())
-            .action("set it once for the group `servers` in the inventory, and on no single host")
+            .action("set it once for the group `servers` in the inventory, not on individual hosts")
     }));
     if scene.differences.is_empty() {
         findings.push(Finding::good(Check::Settings, "equal"));
@@ -34,11 +34,11 @@ fn old_data(scene: &Scene, host: &HostSeen) -> Finding {
     let foreign = foreign.is_some_and(|(known, own)| known != own) && !disk.removed;
     if foreign {
         let message = format!(
-            "{} holds data of another cluster ({}) than the token is of",
+            "{} holds data of another cluster ({}), which does not match the token",
             host.data_dir, disk.cluster_id
         );
         let action = format!(
-            "use the inventory and token of that cluster; or give the data up: {} --limit {}",
+            "use the inventory and token of that cluster, or discard the data: {} --limit {}",
             scene.command("reset"),
             host.name
         );
@@ -59,7 +59,7 @@ fn told(disk: &DiskView) -> String {
     }
 }
 
-/// What bootstrap-or-join has to say; that hosts are away is said by another check.
+/// Converts a bootstrap safety finding. Unreachable hosts are reported by another check.
 fn safety(said: &SafetyFinding) -> Option<Finding> {
     let name = said.rule.name();
     let found = match said.rule {
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(
             one(&scene, Check::Data).severity,
             Severity::Good,
-            "it belongs to none any more"
+            "a removed member belongs to no cluster"
         );
     }
 

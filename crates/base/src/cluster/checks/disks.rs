@@ -1,4 +1,4 @@
-//! One host's disks: room, whether they can be written, and how fast.
+//! Checks one host's disks: free space, writability and speed.
 
 use super::finding::{Check, Finding};
 use super::limits::{
@@ -9,7 +9,7 @@ use super::scene::{HostSeen, SpaceSeen};
 use super::text::{mib, ms, percent, size};
 use crate::protocol::DiskSpeed;
 
-/// All of it.
+/// Runs all checks of this module.
 pub(super) fn check(host: &HostSeen) -> Vec<Finding> {
     let mut findings = room(host);
     findings.extend(host.disk_speed.as_ref().map(|speed| speed_of(host, speed)));
@@ -21,7 +21,7 @@ fn room(host: &HostSeen) -> Vec<Finding> {
     let mut last = None;
     for space in &host.spaces {
         let Some(found) = shortage(space) else { continue };
-        // The same file system is told of once.
+        // Report each file system only once.
         if space.not_writable.is_none() || space.not_writable != last {
             findings.push(found);
         }
@@ -34,36 +34,37 @@ fn room(host: &HostSeen) -> Vec<Finding> {
     findings
 }
 
-/// What keeps something from being written there.
+/// Returns a finding if the path is not writable or lacks space.
 fn shortage(space: &SpaceSeen) -> Option<Finding> {
     let path = &space.path;
     if let Some(why) = &space.not_writable {
         let message = format!("{why}; {path} cannot be written");
         return Some(Finding::bad(Check::Disk, "not writable", message).action(format!(
-            "`findmnt -T {path}` shows the file system; remount it, or let `become` be root"
+            "`findmnt -T {path}` shows the file system; remount it, or use `become` to \
+                 run as root"
         )));
     }
     (space.free_bytes < space.needed_bytes).then(|| {
         let free = mib(space.free_bytes);
         let message = format!("{path} needs {} of space, {free} are free", mib(space.needed_bytes));
         Finding::bad(Check::Disk, format!("{free} free"), message)
-            .action(format!("make room: `df -h {path}` and `du -xsh {path}` show what has it"))
+            .action(format!("free up space: `df -h {path}` and `du -xsh {path}` show the usage"))
     })
 }
 
-/// Where the data is, and grows.
+/// Checks the free space where the data directory grows.
 fn filling(host: &HostSeen, space: &SpaceSeen) -> Finding {
     let left = percent(space.free_bytes, space.total_bytes);
     let value = format!("{} free", size(space.free_bytes));
-    let action = format!("make room: `du -xh {} | sort -h | tail` shows what has it", space.path);
+    let action = format!("free up space: `du -xh {} | sort -h | tail` shows the largest directories", space.path);
     let is_small = space.free_bytes < DISK_LEFT_BYTES;
     let message = if is_small && left < DISK_FULL_PERCENT && space.free_bytes < STORE_ROOM_BYTES {
-        let message = format!("the disk under {} is full: {left}% are left", space.path);
+        let message = format!("the disk under {} is full: {left}% free", space.path);
         return Finding::bad(Check::Disk, value, message).forceable().action(action);
     } else if host.is_server() && space.free_bytes < STORE_ROOM_BYTES {
         format!("{} may grow to {}", space.path, size(STORE_ROOM_BYTES))
     } else if is_small && left < DISK_LEFT_PERCENT {
-        format!("the disk under {} fills up: {left}% are left", space.path)
+        format!("the disk under {} is filling up: {left}% free", space.path)
     } else {
         return Finding::good(Check::Disk, value);
     };
@@ -80,8 +81,7 @@ fn speed_of(host: &HostSeen, speed: &Result<DiskSpeed, String>) -> Finding {
         return Finding::good(Check::DiskSpeed, value);
     }
     let message = format!(
-        "99 of 100 writes are on disk after {} (half of them after {}, the longest took {}), under {} \
-         is good",
+        "p99 fsync latency is {} (median {}, maximum {}); it should be under {}",
         ms(speed.p99_us),
         ms(speed.p50_us),
         ms(speed.max_us),
@@ -93,7 +93,7 @@ fn speed_of(host: &HostSeen, speed: &Result<DiskSpeed, String>) -> Finding {
         Finding::bad(Check::DiskSpeed, value, message).forceable()
     };
     finding.action(format!(
-        "put {} on an SSD with power-loss protection, or on a disk that nobody else writes to",
+        "put {} on an SSD with power-loss protection, or on a dedicated disk",
         host.data_dir
     ))
 }
@@ -188,10 +188,10 @@ mod tests {
         assert!(refused.stops(false) && !refused.stops(true));
         assert_eq!(
             refused.message,
-            "99 of 100 writes are on disk after 25.0 ms (half of them after 0.4 ms, the longest took \
-             40.0 ms), under 10.0 ms is good"
+            "p99 fsync latency is 25.0 ms (median 0.4 ms, maximum 40.0 ms); it should be \
+                 under 10.0 ms"
         );
-        assert_eq!(of(90_000, true).severity, Severity::Warning, "a lab's disk is what it is");
+        assert_eq!(of(90_000, true).severity, Severity::Warning, "a slow disk in a lab is only a warning");
         let mut host = server(Vec::new());
         host.disk_speed = Some(Err("no space left".to_owned()));
         assert_eq!(check(&host)[0].severity, Severity::Unknown);

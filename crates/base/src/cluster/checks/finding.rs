@@ -1,4 +1,4 @@
-//! What a check has to say.
+//! The results of checks.
 
 use serde::{Serialize, Serializer};
 
@@ -6,20 +6,20 @@ use crate::error::{ExitCode, Failure};
 
 macro_rules! checks {
     ($($name:ident $word:literal $why:literal;)*) => {
-        /// What is checked, in the order of tables.
+        /// The available checks, in table order.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Check { $(#[doc = $why] $name,)* }
 
         impl Check {
-            /// All of them.
+            /// All checks.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// Its name, as it is printed and documented.
+            /// Returns the name of the check, as printed and documented.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $word,)* }
             }
 
-            /// Why it matters.
+            /// Returns the reason that the check matters.
             pub const fn why(self) -> &'static str {
                 match self { $(Self::$name => $why,)* }
             }
@@ -28,32 +28,36 @@ macro_rules! checks {
 }
 
 checks! {
-    Reach "reach" "what cannot be reached can neither be looked at nor changed";
+    Reach "reach" "an unreachable host can be neither inspected nor changed";
     System "system" "services are run by systemd or OpenRC, and the binaries are for 64-bit Intel and ARM";
-    Processors "cpus" "a server that waits for a processor misses heartbeats, and the leader is lost";
-    ControlGroups "cgroups" "containers get their memory by control group, and a kubelet does not start without";
-    Memory "memory" "the kernel kills what asks for memory that is not there";
-    Disk "disk" "a store that cannot write stops, and with it what needs it";
-    DiskSpeed "fsync" "each write is acknowledged when a quorum has it on disk; a slow disk makes all writes slow, and a very slow one loses the leader";
-    Clock "clock" "certificates and leases are judged by the clock, and K3s ends when files seem newer than the datastore";
-    Identity "identity" "two machines with one name, id or address take each other's place";
-    Ports "ports" "a node does not start when another process has its port";
+    Processors "cpus" "a server that is starved of CPU misses heartbeats, and the leader is lost";
+    ControlGroups "cgroups" "container memory is managed by cgroups, and the kubelet does not start without them";
+    Memory "memory" "the kernel kills processes when memory runs out";
+    Disk "disk" "a store that cannot write stops, and so does everything that depends on it";
+    DiskSpeed "fsync" "each write is acknowledged when a quorum has it on disk; a slow disk slows all \
+         writes, and a very slow one causes leader loss";
+    Clock "clock" "certificates and leases depend on the clock, and K3s exits when files appear newer \
+         than the datastore";
+    Identity "identity" "two machines with the same name, ID or address replace each other in the cluster";
+    Ports "ports" "a node does not start when another process uses its port";
     Network "network" "members and nodes talk to each other on these ports";
     RoundTrip "rtt" "each write waits for a round trip to another server, and heartbeats must arrive in time";
-    Route "route" "a node's address is found by the default route, and K3s does not start without one";
-    Data "data" "old data decides what a server does: another cluster's must not be taken over";
+    Route "route" "a node's address is derived from the default route, and K3s does not start without one";
+    Data "data" "existing data determines what a server does, and another cluster's data must not be \
+         taken over";
     Servers "servers" "an even number of servers survives no more failures than one fewer";
-    Settings "settings" "servers with different settings do not form a cluster: the second one is refused at its join";
+    Settings "settings" "servers with different settings cannot form a cluster: the second one is rejected \
+         when it joins";
     Node "node" "a node that is not ready does nothing for the cluster";
     Quorum "quorum" "without a majority of the voters nothing can be written";
-    Members "members" "each member that is away is one failure less that the cluster survives";
+    Members "members" "each offline member reduces the number of failures that the cluster survives";
     Learners "learners" "a learner does not vote, and while there is one no other server can join";
     Lag "lag" "a member that is far behind serves old data and cannot take over";
     Leader "leader" "while there is no leader nothing can be written, and watches may break";
-    Alarms "alarms" "while an alarm stands, writes are refused";
+    Alarms "alarms" "while an alarm is active, writes are refused";
     Quota "quota" "a store at its quota raises the alarm NOSPACE and refuses all writes";
-    Snapshots "snapshots" "when the disks of a quorum are gone, a snapshot is all that is left";
-    Certificates "certificates" "when a certificate is over, nobody who checks it talks to the node any more";
+    Snapshots "snapshots" "when a quorum of disks is lost, only a snapshot can recover the cluster";
+    Certificates "certificates" "when a certificate expires, clients that verify it can no longer connect to the node";
 }
 
 impl Serialize for Check {
@@ -62,22 +66,22 @@ impl Serialize for Check {
     }
 }
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// As it should be.
+    /// The check passed.
     Good,
-    /// It was not measured.
+    /// The value was not measured.
     Unknown,
-    /// It works, and should be mended.
+    /// The system works, but the problem should be fixed.
     Warning,
-    /// It does not work, or will not for long.
+    /// The system does not work, or will soon stop working.
     Bad,
 }
 
 impl Severity {
-    /// As a word in tables.
+    /// Returns the label used in tables.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Good => "ok",
@@ -88,26 +92,26 @@ impl Severity {
     }
 }
 
-/// What one check has to say of one host, or of the whole cluster.
+/// The result of one check for one host or for the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Which check.
+    /// The check that produced the finding.
     pub check: Check,
-    /// Which host; `None` for the whole cluster.
+    /// The host; `None` for the whole cluster.
     pub host: Option<String>,
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// What was measured, short.
+    /// The measured value, in short form.
     pub value: String,
-    /// What is wrong, with its likely cause; empty when nothing is.
+    /// The problem and its likely cause; empty if there is no problem.
     pub message: String,
-    /// Why it matters.
+    /// The reason that the check matters.
     pub why: &'static str,
-    /// What to do now.
+    /// The recommended action.
     pub action: Option<String>,
-    /// Who insists may go on all the same.
+    /// Whether the user can override the finding with `--force`.
     pub forceable: bool,
-    /// `preflight --fix` mends it.
+    /// Whether `preflight --fix` fixes the problem.
     pub fixable: bool,
 }
 
@@ -126,17 +130,17 @@ impl Finding {
         }
     }
 
-    /// All is well.
+    /// Creates a passing finding.
     pub(super) fn good(check: Check, value: impl Into<String>) -> Self {
         Self::new(check, Severity::Good, value.into(), String::new())
     }
 
-    /// Not measured, and why.
+    /// Creates a finding for a value that was not measured, with the reason.
     pub(super) fn unknown(check: Check, why: impl Into<String>) -> Self {
         Self::new(check, Severity::Unknown, "-".to_owned(), why.into())
     }
 
-    /// Should be mended.
+    /// Creates a finding for a problem that should be fixed.
     pub(super) fn warning(
         check: Check,
         value: impl Into<String>,
@@ -145,41 +149,41 @@ impl Finding {
         Self::new(check, Severity::Warning, value.into(), message.into())
     }
 
-    /// Does not work.
+    /// Creates a finding for a failure.
     pub(super) fn bad(check: Check, value: impl Into<String>, message: impl Into<String>) -> Self {
         Self::new(check, Severity::Bad, value.into(), message.into())
     }
 
-    /// Adds what to do now.
+    /// Adds the recommended action.
     pub(super) fn action(mut self, action: impl Into<String>) -> Self {
         self.action = Some(action.into());
         self
     }
 
-    /// Who insists may go on.
+    /// Allows `--force` to override the finding.
     pub(super) fn forceable(mut self) -> Self {
         self.forceable = true;
         self
     }
 
-    /// `preflight --fix` mends it.
+    /// Marks the problem as fixable by `preflight --fix`.
     pub(super) fn fixable(mut self) -> Self {
         self.fixable = true;
         self
     }
 
-    /// It is about this host.
+    /// Sets the host that the finding applies to.
     pub(super) fn on(mut self, host: &str) -> Self {
         self.host = Some(host.to_owned());
         self
     }
 
-    /// Whether a run must not go on; `force` is whether a person insists.
+    /// Returns whether the finding stops a run. `force` is whether the user passed `--force`.
     pub fn stops(&self, force: bool) -> bool {
         self.severity == Severity::Bad && !(force && self.forceable)
     }
 
-    /// What is wrong on one line, with its host.
+    /// Formats the problem as one line, prefixed with its host.
     pub fn line(&self) -> String {
         match &self.host {
             Some(host) => format!("{host}: {}", self.message),
@@ -187,7 +191,7 @@ impl Finding {
         }
     }
 
-    /// How a run that it stops ends.
+    /// Returns the exit code of a run that this finding stops.
     pub fn exit_code(&self) -> ExitCode {
         match self.check {
             Check::Reach => ExitCode::Unreachable,
@@ -199,11 +203,11 @@ impl Finding {
     }
 }
 
-/// What a run says that these findings stop before it changes anything.
+/// Builds the error for a run that these findings stop before it changes anything.
 pub fn refusal(stopping: &[&Finding]) -> Failure {
     let lines: Vec<String> = stopping.iter().map(|found| found.line()).collect();
     let mut failure = Failure::new(exit_code(stopping), lines.join("\n"))
-        .hint("nothing was changed on any host; mend this and run the same command again");
+        .hint("nothing was changed on any host; fix this and run the same command again");
     let mut fixes: Vec<&String> = stopping
         .iter()
         .filter(|found| found.fixable)
@@ -214,13 +218,13 @@ pub fn refusal(stopping: &[&Finding]) -> Failure {
         failure = failure.hint(fix.clone());
     }
     if stopping.iter().all(|found| found.forceable) {
-        return failure.hint("`--force` goes on all the same");
+        return failure.hint("use `--force` to continue anyway");
     }
     failure
 }
 
-/// How a run ends that these findings stop: what may cost data counts first, then wrong input, then
-/// hosts.
+/// Returns the exit code of a run that these findings stop. Risk of data loss takes precedence,
+/// then bad input, then host failures.
 pub fn exit_code(findings: &[&Finding]) -> ExitCode {
     let order = [ExitCode::Refused, ExitCode::BadInput, ExitCode::HostFailed];
     let has = |code: &ExitCode| findings.iter().any(|finding| finding.exit_code() == *code);

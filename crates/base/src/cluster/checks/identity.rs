@@ -1,31 +1,32 @@
-//! What must be each machine's own: name, id, address.
+//! Checks that each machine has a unique host name, machine ID and address.
 
 use std::collections::BTreeMap;
 
 use super::finding::{Check, Finding};
 use super::scene::{HostSeen, Scene};
 
-/// One finding for each host, and one more for each thing that it shares.
+/// Returns one finding for each value that a host shares, or a passing finding if it shares none.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     let address = |host: &HostSeen| host.node_ip.clone();
     let machine = |host: &HostSeen| host.facts.as_ref().map(|facts| facts.machine_id.clone());
     let hostname = |host: &HostSeen| host.facts.as_ref().map(|facts| facts.hostname.clone());
     let mut findings = shared(scene, &address, |value, others| {
-        let message = format!("its address {value} is also that of {others}");
+        let message = format!("its address {value} is also used by {others}");
         Finding::bad(Check::Identity, value, message).forceable().action(
-            "set `node_ip` to each host's own address, or take one host out of the inventory",
+            "set `node_ip` to each host's own address, or remove one host from the inventory",
         )
     });
     findings.extend(shared(scene, &machine, |value, others| {
         let short = value.get(..8).unwrap_or(value);
-        let message = format!("its machine id {short}… is also that of {others}: they are clones");
+        let message = format!("its machine id {short}… is also used by {others}: they are clones");
         let action = "`rm /etc/machine-id && systemd-machine-id-setup`, then reboot";
         Finding::bad(Check::Identity, format!("id {short}"), message).forceable().action(action)
     }));
     findings.extend(shared(scene, &hostname, |value, others| {
-        let message = format!("its host name {value} is also that of {others}");
+        let message = format!("its host name {value} is also used by {others}");
         Finding::warning(Check::Identity, value, message).action(
-            "`hostnamectl set-hostname` gives each its own; nodes are called as in the inventory",
+            "give each host a unique name with `hostnamectl set-hostname`; nodes are \
+                 named as in the inventory",
         )
     }));
     for host in scene.hosts.iter().filter(|host| host.facts.is_some()) {
@@ -37,7 +38,7 @@ pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     findings
 }
 
-/// A finding for each host that has what another one has; nothing is not shared.
+/// Returns a finding for each host that shares a value with another host. Empty values are ignored.
 fn shared(
     scene: &Scene,
     what: &dyn Fn(&HostSeen) -> Option<String>,
@@ -105,9 +106,9 @@ mod tests {
         assert_eq!(
             of("s1"),
             [
-                (Severity::Bad, "its address 10.0.0.1 is also that of s2"),
-                (Severity::Bad, "its machine id id000001… is also that of s2: they are clones"),
-                (Severity::Warning, "its host name a is also that of s2"),
+                (Severity::Bad, "its address 10.0.0.1 is also used by s2"),
+                (Severity::Bad, "its machine id id000001… is also used by s2: they are clones"),
+                (Severity::Warning, "its host name a is also used by s2"),
             ]
         );
         assert_eq!(of("s2").len(), 3);

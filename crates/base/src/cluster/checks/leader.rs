@@ -1,4 +1,4 @@
-//! Whether there is a leader, how often it changed, and what most likely makes it change.
+//! Checks whether there is a leader, how often it changed, and the likely cause of the changes.
 
 use super::counters::Counters;
 use super::finding::{Check, Finding, Severity};
@@ -12,7 +12,7 @@ use super::symptoms::{SLOWING, Symptoms};
 use super::text::{ms, time};
 use crate::cluster::quorum::quorum;
 
-/// The log of a living member is as fast as its own counters say.
+/// Checks the disk latency of running members, using their own metrics.
 pub(super) fn disks(scene: &Scene) -> Vec<Finding> {
     let of = |host: &HostSeen| {
         let counters = host.counters.as_ref()?;
@@ -30,7 +30,7 @@ fn slow_log(host: &HostSeen, counters: &Counters) -> Option<Finding> {
         (None, None) => return None,
     };
     let message = format!(
-        "since its node started, 99 of 100 writes of {what} took up to {}, under {} is good",
+        "since its node started, the p99 write latency of {what} is {}; it should be under {}",
         ms(p99_us),
         ms(good_us)
     );
@@ -38,12 +38,12 @@ fn slow_log(host: &HostSeen, counters: &Counters) -> Option<Finding> {
     let severity = if is_bad { Severity::Bad } else { Severity::Warning };
     let found = Finding::warning(Check::DiskSpeed, format!("p99 {}", ms(p99_us)), message);
     Some(Finding { severity, ..found }.action(format!(
-        "`iostat -x 1` on {} shows who else writes; put {} on an SSD of its own",
+        "`iostat -x 1` on {} shows other disk activity; put {} on a dedicated SSD",
         host.name, host.data_dir
     )))
 }
 
-/// Whether there is one, and how steady it is.
+/// Checks that there is a leader and that it is stable.
 pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(missing(scene, symptoms));
@@ -51,7 +51,7 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     findings
 }
 
-/// A majority is healthy, and still nobody leads.
+/// Detects a healthy majority that has no leader.
 fn missing(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
     let view = best_view(scene).filter(|view| view.leader_id.is_none())?;
     let voters = view.members.iter().filter(|member| member.voter);
@@ -59,18 +59,18 @@ fn missing(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
     if view.members.is_empty() || healthy < quorum(voters.count()) {
         return None;
     }
-    let message = format!("nobody leads although a majority answers; {}", causes(scene, symptoms));
+    let message = format!("there is no leader although a majority responds; {}", causes(scene, symptoms));
     Some(Finding::bad(Check::Leader, "none", message).action(logs(scene)))
 }
 
 fn changes(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
-    // The first leader that a member sees is no change.
+    // The first leader that a member sees does not count as a change.
     let seen = |host: &HostSeen| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
         let up_s = scene.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
         Some((counters.leader_changes.saturating_sub(1), up_s))
     };
-    // Whose word is the worst; of these, who saw the most.
+    // Pick the member with the worst severity; break ties by the number of changes.
     let seen = scene.servers().filter_map(seen);
     let judged = seen.map(|(count, up_s)| (rate(count, up_s), count, up_s));
     let (severity, count, up_s) = judged.max_by_key(|(severity, count, _)| (*severity, *count))?;
@@ -84,7 +84,7 @@ fn changes(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
     Some(Finding { severity, ..found })
 }
 
-/// What so many changes in so many seconds mean.
+/// Returns the severity of `count` leader changes within `up_s` seconds.
 fn rate(count: u64, up_s: u64) -> Severity {
     let per_hour = LEADER_CHANGES_WARNED_PER_HOUR;
     if count >= LEADER_CHANGES_BAD && count * LEADER_WINDOW_S >= LEADER_CHANGES_BAD * up_s {
@@ -96,7 +96,7 @@ fn rate(count: u64, up_s: u64) -> Severity {
     }
 }
 
-/// What makes servers miss heartbeats, as far as it can be seen.
+/// Describes the observable reasons for servers to miss heartbeats.
 fn causes(scene: &Scene, symptoms: &Symptoms<'_>) -> String {
     let of = |host: &HostSeen| {
         let cause = symptoms.of(&host.name, SLOWING);
@@ -111,7 +111,7 @@ fn causes(scene: &Scene, symptoms: &Symptoms<'_>) -> String {
     };
     causes.extend(scene.servers().filter_map(restarted));
     if causes.is_empty() {
-        return "no cause is to be seen now: disks, network, load and restarts are fine".to_owned();
+        return "no cause is evident now: disks, network, load and restarts are fine".to_owned();
     }
     format!("likely because of {}", causes.join("; "))
 }
@@ -120,7 +120,7 @@ fn logs(scene: &Scene) -> String {
     let service =
         scene.servers().map(|host| host.service_name.as_str()).find(|name| !name.is_empty());
     format!(
-        "mend the cause; the servers' logs tell of each change: `journalctl -u {}`",
+        "fix the cause; the servers' logs record each change: `journalctl -u {}`",
         service.unwrap_or("k3sup")
     )
 }
@@ -184,7 +184,7 @@ mod tests {
              was started 5 min ago"
         );
         let found = check(&scene(vec![server("s1", 8, 3600)]), &Symptoms(&[])).remove(0);
-        assert!(found.message.contains("no cause is to be seen now"), "{}", found.message);
+        assert!(found.message.contains("no cause is evident now"), "{}", found.message);
     }
 
     #[test]

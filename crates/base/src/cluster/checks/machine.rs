@@ -1,4 +1,4 @@
-//! One host's machine: system, processors, memory, ports, default route.
+//! Checks one host's operating system, CPUs, memory, ports and default route.
 
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::finding::{Check, Finding};
@@ -11,10 +11,10 @@ use crate::cluster::layout::{Distribution, Role};
 use crate::cluster::rolling::skew::Version;
 use crate::protocol::Facts;
 
-/// Machines that binaries are made for.
+/// The architectures for which binaries are built.
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
-/// All of it.
+/// Runs all checks of this module.
 pub(super) fn check(scene: &Scene, host: &HostSeen) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(facts) = &host.facts {
@@ -34,12 +34,12 @@ fn system(facts: &Facts) -> Finding {
     let os = format!("{} {}", facts.os_id, facts.os_version);
     let value = format!("{} {}", os.trim(), facts.architecture);
     if facts.service_manager == "none" {
-        let message = "neither systemd nor OpenRC runs: nothing would start the node";
+        let message = "neither systemd nor OpenRC is running, so the node cannot be started";
         return Finding::bad(Check::System, value, message)
             .action("use a machine that was booted with systemd or OpenRC, not a plain container");
     }
     if !ARCHITECTURES.contains(&facts.architecture.as_str()) {
-        let message = format!("{} is a machine that nobody tests", facts.architecture);
+        let message = format!("the architecture {} is untested", facts.architecture);
         return Finding::warning(Check::System, value, message);
     }
     Finding::good(Check::System, value)
@@ -52,19 +52,19 @@ fn processors(host: &HostSeen, facts: &Facts) -> Finding {
         None => facts.cpus.to_string(),
     };
     if host.is_server() && facts.cpus < SERVER_CPUS {
-        let message = format!("a server wants {SERVER_CPUS} processors, it has {}", facts.cpus);
+        let message = format!("a server needs {SERVER_CPUS} CPUs, but this host has {}", facts.cpus);
         return Finding::warning(Check::Processors, value, message)
-            .action("give the machine another processor");
+            .action("add a CPU to the machine");
     }
     if is_overloaded(host) {
-        let message = "processes wait for a processor";
+        let message = "the CPUs are overloaded";
         return Finding::warning(Check::Processors, value, message)
-            .action("`top` shows which; move them, or give the machine more processors");
+            .action("`top` shows the busy processes; move them, or add CPUs to the machine");
     }
     Finding::good(Check::Processors, value)
 }
 
-/// More processes want to run than there are processors for.
+/// Returns whether the load exceeds what the host's CPUs can handle.
 pub(super) fn is_overloaded(host: &HostSeen) -> bool {
     let (Some(facts), Some(vitals)) = (&host.facts, host.vitals) else { return false };
     vitals.load_milli > LOAD_PER_CPU_MILLI * u64::from(facts.cpus.max(1))
@@ -74,23 +74,23 @@ fn memory(host: &HostSeen, facts: &Facts) -> Finding {
     let left = host.vitals.map(|vitals| vitals.memory_available_bytes);
     let value = size(facts.memory_bytes);
     let (wanted, said) = match host.role {
-        Some(Role::Server) => (SERVER_MEMORY_BYTES, "a server wants 2 GiB"),
-        _ => (AGENT_MEMORY_BYTES, "an agent wants 512 MiB"),
+        Some(Role::Server) => (SERVER_MEMORY_BYTES, "a server needs 2 GiB"),
+        _ => (AGENT_MEMORY_BYTES, "an agent needs 512 MiB"),
     };
     if facts.memory_bytes < wanted {
-        let message = format!("{said} of memory, it has {value}");
+        let message = format!("{said} of memory, but this host has {value}");
         return Finding::warning(Check::Memory, value, message)
             .action("give the machine more memory");
     }
     if let Some(left) = left.filter(|left| *left < MEMORY_LEFT_BYTES) {
         let message = format!("only {} of memory are left", size(left));
         return Finding::warning(Check::Memory, format!("{} left", size(left)), message)
-            .action("`ps aux --sort -rss | head` shows who has it");
+            .action("`ps aux --sort -rss | head` shows the largest processes");
     }
     Finding::good(Check::Memory, value)
 }
 
-/// Only real K3s has kubelets, and those of a lab's hosts are none.
+/// Checks the cgroups. Only real K3s runs kubelets, so the built-in node and lab hosts are skipped.
 fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Finding> {
     let found = facts.cgroups.filter(|_| scene.distribution == Distribution::K3s)?;
     if host.is_lab() {
@@ -98,14 +98,15 @@ fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Findi
     }
     let value = format!("v{}", found.version);
     if !found.memory {
-        let message = "the kernel keeps the memory control group off, and K3s does not start";
+        let message = "the memory cgroup is disabled in the kernel, so K3s will not start";
         let found = Finding::bad(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
             let fix = scene.command("preflight --fix");
-            found.action(format!("{fix} turns it on and restarts the machine")).fixable()
+            found.action(format!("{fix} enables it and reboots the machine")).fixable()
         } else {
             found.action(format!(
-                "add `{MEMORY_CONTROL_GROUP}` to the kernel's command line, and restart the machine"
+                "add `{MEMORY_CONTROL_GROUP}` to the kernel command line, and reboot the \
+                     machine"
             ))
         });
     }
@@ -115,10 +116,10 @@ fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Findi
     let is_far_off = version.is_some() && version < Version::parse("1.34.0");
     if found.version == 1 && !is_far_off {
         let message =
-            "it has control groups v1, with which Kubernetes 1.35 and later does not start";
+            "it uses cgroup v1, on which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).action(
-            "start it with `systemd.unified_cgroup_hierarchy=1` on the kernel's command line, or use a \
-             newer system",
+            "boot it with `systemd.unified_cgroup_hierarchy=1` on the kernel command \
+                 line, or use a newer system",
         ));
     }
     Some(Finding::good(Check::ControlGroups, value))
@@ -130,8 +131,8 @@ fn route(scene: &Scene, facts: &Facts) -> Finding {
         return Finding::good(Check::Route, interface);
     }
     let message = "there is no default route";
-    let action = "add one, be it to nowhere: `ip link add dummy0 type dummy && ip link set dummy0 up && \
-                  ip route add default dev dummy0 metric 1000`";
+    let action = "add one, even a dummy: `ip link add dummy0 type dummy && ip link set dummy0 up && ip \
+         route add default dev dummy0 metric 1000`";
     match scene.distribution {
         Distribution::K3s => Finding::bad(Check::Route, "none", message).forceable().action(action),
         Distribution::Embedded => Finding::warning(Check::Route, "none", message)
@@ -147,7 +148,7 @@ fn ports(host: &HostSeen) -> Vec<Finding> {
         let message = format!("port {} is taken by {holder}", seen.port);
         if !findings.iter().any(|finding| finding.message == message) {
             let value = format!("{} taken", seen.port);
-            let action = format!("stop it: `ss -ltnp 'sport = :{}'` shows who it is", seen.port);
+            let action = format!("stop that process: `ss -ltnp 'sport = :{}'` identifies it", seen.port);
             findings.push(Finding::bad(Check::Ports, value, message).action(action));
         }
     }
@@ -189,7 +190,7 @@ mod tests {
         host
     }
 
-    /// The finding of `check`, as severity, value and message.
+    /// Returns the severity, value and message of the finding for one check.
     fn of(scene: &Scene, host: &HostSeen, wanted: Check) -> (Severity, String, String) {
         let found = check(scene, host).into_iter().find(|finding| finding.check == wanted).unwrap();
         (found.severity, found.value, found.message)

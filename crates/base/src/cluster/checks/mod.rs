@@ -1,7 +1,7 @@
-//! Judges what was measured: facts in, findings out. Behind `preflight`, which looks before anything
-//! is changed, and `doctor`, which looks at a living cluster.
+//! Evaluates measurements and returns findings. Used by `preflight`, which runs before anything is
+//! changed, and by `doctor`, which inspects a running cluster.
 //!
-//! Pure: it measures nothing itself and knows nothing of how it was measured.
+//! This module performs no I/O and does not know how the measurements were taken.
 
 pub mod boot;
 mod certificates;
@@ -26,21 +26,21 @@ pub use finding::{Check, Finding, Severity, exit_code, refusal};
 pub use network::{Need, Wiring};
 pub use scene::{ClockSeen, HostSeen, PortSeen, ProbeSeen, Scene, SpaceSeen};
 
-/// What stands in the way of a cluster, or will.
+/// Returns the problems that prevent a cluster from working, now or later.
 pub fn preflight(scene: &Scene) -> Vec<Finding> {
     let mut findings = common(scene);
     findings.extend(data::check(scene));
     sorted(scene, findings)
 }
 
-/// What is wrong with a living cluster, with likely causes.
+/// Returns the problems of a running cluster, with their likely causes.
 pub fn doctor(scene: &Scene) -> Vec<Finding> {
     let mut findings = common(scene);
     findings.extend(data::check(scene));
     findings.extend(certificates::check(scene));
     findings.extend(snapshots::check(scene));
     findings.extend(leader::disks(scene));
-    // What was found so far may be the cause of what is found next.
+    // The findings so far may explain the results of the following checks.
     let symptoms = symptoms::Symptoms(&findings);
     let effects = [
         nodes::check(scene, &symptoms),
@@ -51,7 +51,7 @@ pub fn doctor(scene: &Scene) -> Vec<Finding> {
     sorted(scene, findings)
 }
 
-/// What is looked at in both.
+/// Runs the checks shared by `preflight` and `doctor`.
 fn common(scene: &Scene) -> Vec<Finding> {
     let mut findings = Vec::new();
     for host in &scene.hosts {
@@ -73,14 +73,14 @@ fn lost(scene: &Scene, host: &HostSeen, why: &str) -> Finding {
         .action(reach(scene, host))
 }
 
-/// What to do about a host that cannot be reached.
+/// Returns the recommended action for an unreachable host.
 fn reach(scene: &Scene, host: &HostSeen) -> String {
     host.lost_hint.clone().unwrap_or_else(|| {
-        format!("start the machine, or mend the way to it; then {}", scene.command("up"))
+        format!("start the machine, or fix the connection to it; then {}", scene.command("up"))
     })
 }
 
-/// By host as in the inventory, the cluster's own first; then in the order of the checks.
+/// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.
 fn sorted(scene: &Scene, mut findings: Vec<Finding>) -> Vec<Finding> {
     let place = |found: &Finding| {
         let name = found.host.as_ref()?;

@@ -1,4 +1,4 @@
-//! Which host must reach which port of which other host, and what came of trying.
+//! Determines which ports each host must reach on other hosts, and evaluates the probe results.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use crate::cluster::layout::{Distribution, Role};
 use crate::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
 use crate::protocol::Reached;
 
-/// A port that others must reach.
+/// A port that other hosts must be able to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Need {
     /// The port.
     pub port: u16,
-    /// UDP; else TCP.
+    /// Whether the port is UDP rather than TCP.
     pub udp: bool,
 }
 
-/// What the cluster is like, as far as it matters here.
+/// The cluster properties that determine the required ports.
 #[derive(Clone, Copy, Debug)]
 pub struct Wiring {
-    /// What is provisioned.
+    /// The distribution that is provisioned.
     pub distribution: Distribution,
-    /// The data is in a datastore outside of the servers.
+    /// Whether the cluster uses an external datastore.
     pub external: bool,
 }
 
 impl Wiring {
-    /// The ports of a host with the role `to`, whose supervisor is at `supervisor`, that a host with
-    /// the role `from` must reach. (K3s: "Networking" in its requirements.)
+    /// Returns the ports that a host with role `from` must reach on a host with role `to`, whose
+    /// supervisor port is `supervisor`. See "Networking" in the K3s requirements.
     pub fn needs(self, from: Role, to: Role, supervisor: u16) -> Vec<Need> {
         let mut ports = Vec::new();
         if to == Role::Server {
@@ -54,7 +54,7 @@ impl Wiring {
     }
 }
 
-/// What is wrong with the network as `host` sees it.
+/// Checks the network from the point of view of `host`.
 pub(super) fn check(host: &HostSeen) -> Vec<Finding> {
     if host.probes.is_empty() {
         return Vec::new();
@@ -69,12 +69,12 @@ pub(super) fn check(host: &HostSeen) -> Vec<Finding> {
     findings
 }
 
-/// It could not be tried, which says nothing of the network.
+/// Returns whether the probe could not be attempted, which says nothing about the network.
 fn is_unknown(probe: &ProbeSeen) -> bool {
     matches!(probe.reached, Reached::Failed(_)) && probe.udp
 }
 
-/// One finding for each other host and way of failing, with the ports.
+/// Returns one finding for each target host and kind of failure, listing the ports.
 fn unreached(host: &HostSeen) -> Vec<Finding> {
     let mut failed: BTreeMap<(&str, String), Vec<&ProbeSeen>> = BTreeMap::new();
     for probe in &host.probes {
@@ -108,18 +108,18 @@ fn failure(probe: &ProbeSeen) -> Option<String> {
     match &probe.reached {
         Reached::Yes { .. } => None,
         Reached::Refused => {
-            Some("the connection is refused although it listens: something rejects it".to_owned())
+            Some("the connection is refused although the port is listening: something rejects it".to_owned())
         }
         Reached::Stranger => {
-            Some("something else answers: another machine with its address, or a proxy".to_owned())
+            Some("an unexpected peer responds: another machine with the same address, or a proxy".to_owned())
         }
-        Reached::TimedOut => Some("no answer: something drops it".to_owned()),
+        Reached::TimedOut => Some("no response: packets are being dropped".to_owned()),
         Reached::Failed(_) if is_unknown(probe) => None,
         Reached::Failed(why) => Some(why.clone()),
     }
 }
 
-/// The longest of the shortest round trips to each of the others over TCP.
+/// Takes the shortest TCP round trip to each other host, and returns the longest of those.
 pub(super) fn longest_rtt_us(host: &HostSeen) -> Option<(&str, u64)> {
     let mut shortest: BTreeMap<&str, u64> = BTreeMap::new();
     for probe in host.probes.iter().filter(|probe| !probe.udp) {
@@ -138,7 +138,7 @@ fn round_trips(host: &HostSeen) -> Option<Finding> {
         return Some(Finding::good(Check::RoundTrip, value));
     }
     let message =
-        format!("a round trip to {to} takes {value}, under {} is good", ms(RTT_WARNED_US));
+        format!("a round trip to {to} takes {value}; it should be under {}", ms(RTT_WARNED_US));
     let action = format!(
         "keep the servers in one region; or give all of them `etcd-arg: [heartbeat-interval={}, \
          election-timeout={}]`",

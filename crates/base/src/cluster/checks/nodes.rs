@@ -1,4 +1,4 @@
-//! Whether each host's node runs and is ready, and if not, why.
+//! Checks whether each host's node is running and ready, and if not, why.
 
 use super::finding::{Check, Finding};
 use super::scene::{HostSeen, Scene};
@@ -7,7 +7,7 @@ use crate::cluster::k3s::diagnose::diagnose;
 use crate::cluster::k3s::log::failure_message;
 use crate::cluster::layout::{Distribution, Role};
 
-/// One finding for each host that can be reached and shall have a node.
+/// Returns one finding for each reachable host that should run a node.
 pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let has_node = |host: &&HostSeen| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
@@ -20,7 +20,7 @@ fn node(scene: &Scene, host: &HostSeen, symptoms: &Symptoms<'_>) -> Finding {
     match &host.view {
         Some(view) if view.ready => Finding::good(Check::Node, "ready"),
         Some(view) => {
-            let reason = view.not_ready_reason.as_deref().unwrap_or("it gives no reason");
+            let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
             let cause = symptoms.of(&host.name, STOPPING);
             let message = format!("its node is not ready: {reason}{}", because(cause.as_deref()));
             Finding::bad(Check::Node, "not ready", message).action(look_and_mend(scene, host))
@@ -32,19 +32,20 @@ fn node(scene: &Scene, host: &HostSeen, symptoms: &Symptoms<'_>) -> Finding {
     }
 }
 
-/// Why nothing answers on `host`: the state of its service in a word, and in words.
+/// Explains why the node on `host` does not respond. Returns the service state as a short label and
+/// as a message.
 pub(super) fn stopped(host: &HostSeen, symptoms: &Symptoms<'_>) -> (&'static str, String) {
     let service = host.service.clone().unwrap_or_default();
     let (value, what) = if service.active {
-        ("silent", "its service runs and does not answer")
+        ("silent", "its service is running but does not respond")
     } else if service.starting {
-        ("starting", "its service is on its way up and does not answer yet")
+        ("starting", "its service is starting and does not respond yet")
     } else if service.failed {
         ("failed", "its service failed")
     } else if service.exists {
-        ("stopped", "its service does not run")
+        ("stopped", "its service is not running")
     } else {
-        ("absent", "it has no service of a node")
+        ("absent", "it has no node service")
     };
     let cause = symptoms.of(&host.name, STOPPING);
     let logged = if host.logs_full_store() {
@@ -59,7 +60,8 @@ fn last_failure(host: &HostSeen) -> Option<&str> {
     failure_message(host.last_words.as_deref()?)
 }
 
-/// Where its log is, and what starts it; or the remedy, if the log names a known cause.
+/// Returns the commands that show the node's log and start the node, or the remedy if the log names
+/// a known cause.
 pub(super) fn look_and_mend(scene: &Scene, host: &HostSeen) -> String {
     if host.logs_full_store() {
         return super::store::defrag_action(scene);
@@ -70,9 +72,9 @@ pub(super) fn look_and_mend(scene: &Scene, host: &HostSeen) -> String {
     }
     let up = scene.command("up");
     if host.is_lab() || host.service_name.is_empty() {
-        return format!("mend it: {up}");
+        return format!("to fix: {up}");
     }
-    format!("look: `journalctl -u {} -n 50` on {}; mend it: {up}", host.service_name, host.name)
+    format!("to inspect: `journalctl -u {} -n 50` on {}; to fix: {up}", host.service_name, host.name)
 }
 
 #[cfg(test)]
@@ -118,11 +120,11 @@ mod tests {
             Some(facts)
         };
         for (service, expected) in [
-            (None, "it has no service of a node"),
-            (service(|_| ()), "its service does not run"),
+            (None, "it has no node service"),
+            (service(|_| ()), "its service is not running"),
             (service(|facts| facts.failed = true), "its service failed"),
-            (service(|facts| facts.starting = true), "its service is on its way up"),
-            (service(|facts| facts.active = true), "its service runs and does not answer"),
+            (service(|facts| facts.starting = true), "its service is starting"),
+            (service(|facts| facts.active = true), "its service is running but does not respond"),
         ] {
             let found = found(HostSeen { service, ..host() }, &[]).remove(0);
             assert!(found.message.starts_with(expected), "{}", found.message);
@@ -143,7 +145,7 @@ mod tests {
         );
         assert_eq!(
             found.action.as_deref(),
-            Some("look: `journalctl -u k3sup -n 50` on s1; mend it: k3sup-rs up -i inv.yaml")
+            Some("to inspect: `journalctl -u k3sup -n 50` on s1; to fix: k3sup-rs up -i inv.yaml")
         );
     }
 

@@ -1,4 +1,5 @@
-//! What was seen: the input of all checks. Plain values; what was not measured is `None` or empty.
+//! The observations that all checks take as input. A value that was not measured is `None` or
+//! empty.
 
 use super::counters::Counters;
 use crate::cluster::k3s::log::is_store_full;
@@ -9,32 +10,32 @@ use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::{CertificateView, ClusterView, DiskView};
 use crate::protocol::{DiskSpeed, Facts, Reached, ServiceFacts, Vitals};
 
-/// All that was seen.
+/// All observations of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
-    /// What is provisioned.
+    /// The distribution that is provisioned.
     pub distribution: Distribution,
-    /// The inventory's path, for commands to do now.
+    /// The inventory path, used in suggested commands.
     pub inventory: String,
     /// The hosts, in the inventory's order.
     pub hosts: Vec<HostSeen>,
-    /// The CA's hash that the known token names.
+    /// The CA hash contained in the known token.
     pub ca_hash: Option<String>,
-    /// What bootstrap-or-join has to say.
+    /// The safety findings of the bootstrap decision.
     pub safety: Vec<SafetyFinding>,
-    /// Settings that must be equal on all servers and are not, in words.
+    /// Descriptions of the settings that must be equal on all servers but differ.
     pub differences: Vec<String>,
-    /// Now, by the control machine's clock, in seconds since 1970.
+    /// The current time on the control node, in seconds since the Unix epoch.
     pub now_unix_s: u64,
 }
 
 impl Scene {
-    /// The hosts that shall be servers.
+    /// Returns the hosts with the server role.
     pub(super) fn servers(&self) -> impl Iterator<Item = &HostSeen> {
         self.hosts.iter().filter(|host| host.is_server())
     }
 
-    /// `k3sup-rs VERB -i INVENTORY`, as far as the inventory's path is known.
+    /// Formats `k3sup-rs COMMAND -i INVENTORY`, omitting the inventory if its path is unknown.
     pub(super) fn command(&self, verb: &str) -> String {
         match self.inventory.as_str() {
             "" => format!("k3sup-rs {verb}"),
@@ -43,52 +44,52 @@ impl Scene {
     }
 }
 
-/// One host.
+/// The observations of one host.
 #[derive(Clone, Debug, Default)]
 pub struct HostSeen {
-    /// Its name.
+    /// The inventory name.
     pub name: String,
-    /// What it is for.
+    /// The host's role.
     pub role: Option<Role>,
-    /// Why it cannot be reached.
+    /// The reason that the host is unreachable.
     pub lost: Option<String>,
-    /// What helps against that, when it is known.
+    /// A hint for making the host reachable, if one is known.
     pub lost_hint: Option<String>,
     /// The machine's facts.
     pub facts: Option<Facts>,
-    /// Its address in the cluster.
+    /// The host's address in the cluster.
     pub node_ip: Option<String>,
-    /// The node's service.
+    /// The name of the node's service.
     pub service_name: String,
     /// The node's data directory.
     pub data_dir: String,
-    /// Its clock.
+    /// The host's clock offset.
     pub clock: Option<ClockSeen>,
     /// Load and memory.
     pub vitals: Option<Vitals>,
-    /// How fast the disk under its data is, or why that could not be measured.
+    /// The speed of the data disk, or the reason that it could not be measured.
     pub disk_speed: Option<Result<DiskSpeed, String>>,
-    /// Room where something is, or will be, written.
+    /// The free space at each path that is or will be written.
     pub spaces: Vec<SpaceSeen>,
-    /// Ports that the node needs; `None` when they were not looked at.
+    /// The ports that the node needs; `None` if they were not checked.
     pub ports: Option<Vec<PortSeen>>,
-    /// What it reached of other hosts.
+    /// The results of probing other hosts from this one.
     pub probes: Vec<ProbeSeen>,
-    /// What its data directory says.
+    /// The state of the data directory.
     pub disk: Option<DiskView>,
-    /// The cluster as its node sees it.
+    /// The cluster as the host's node sees it.
     pub view: Option<ClusterView>,
-    /// The node's service.
+    /// The state of the node's service.
     pub service: Option<ServiceFacts>,
-    /// Last lines of a service that does not run.
+    /// The last log lines of a service that is not running.
     pub last_words: Option<String>,
-    /// The node's counters.
+    /// The node's metrics.
     pub counters: Option<Counters>,
-    /// Certificates on its disk.
+    /// The certificates on the host's disk.
     pub certificates: Vec<CertificateView>,
     /// The newest snapshots of a K3s server. The built-in node reports its own in `view`.
     pub snapshots: Option<SnapshotStanding>,
-    /// The version of its K3s binary, if a check depends on it.
+    /// The version of the host's K3s binary, if a check depends on it.
     pub k3s_version: Option<Version>,
 }
 
@@ -97,7 +98,7 @@ impl HostSeen {
         self.role == Some(Role::Server)
     }
 
-    /// Returns whether its server runs without answering, and its log blames a full store.
+    /// Returns whether the server is running but not responding, and its log reports a full store.
     pub(super) fn logs_full_store(&self) -> bool {
         self.is_server()
             && self.is_running()
@@ -105,29 +106,29 @@ impl HostSeen {
             && self.last_words.as_deref().is_some_and(is_store_full)
     }
 
-    /// Returns whether its service runs, or is being started or restarted.
+    /// Returns whether the service is running, starting or restarting.
     pub(super) fn is_running(&self) -> bool {
         self.service.as_ref().is_some_and(|service| service.active || service.starting)
     }
 
-    /// A host of a lab, where machines are not what they would be.
+    /// Returns whether this is a simulated lab host rather than a real machine.
     pub fn is_lab(&self) -> bool {
         self.facts.as_ref().is_some_and(|facts| facts.lab_root.is_some())
     }
 }
 
-/// A clock beside the control machine's.
+/// A host's clock offset from the control node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockSeen {
-    /// How much it is ahead, in milliseconds.
+    /// The amount by which the clock is ahead, in milliseconds.
     pub ahead_ms: i64,
-    /// How wrong that may be, in milliseconds: half of the time that asking took.
+    /// The measurement uncertainty in milliseconds: half the duration of the request.
     pub error_ms: u64,
 }
 
 impl ClockSeen {
-    /// From what a host's clock said, and the control machine's before and after asking; all in
-    /// milliseconds since 1970.
+    /// Computes the offset from the host's reported time and the control node's times before and
+    /// after the request, all in milliseconds since the Unix epoch.
     pub fn new(said_ms: u64, before_ms: u64, after_ms: u64) -> Self {
         let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         let error_ms = after_ms.saturating_sub(before_ms).div_ceil(2);
@@ -136,10 +137,10 @@ impl ClockSeen {
     }
 }
 
-/// Room on a file system.
+/// The space on a file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpaceSeen {
-    /// Where something is written.
+    /// The path that is written.
     pub path: String,
     /// Bytes that will be written there.
     pub needed_bytes: u64,
@@ -147,22 +148,22 @@ pub struct SpaceSeen {
     pub free_bytes: u64,
     /// Size of the file system in bytes.
     pub total_bytes: u64,
-    /// Why nothing can be written there.
+    /// The reason that the path is not writable.
     pub not_writable: Option<String>,
-    /// It is where the node's data is, which grows.
+    /// Whether the path holds the node's data, which grows.
     pub grows: bool,
 }
 
 /// A port that the node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortSeen {
-    /// Its number.
+    /// The port number.
     pub port: u16,
-    /// Who else has it.
+    /// The other process that is using the port.
     pub taken_by: Option<String>,
 }
 
-/// What came of trying a port of another host.
+/// The result of probing a port on another host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeSeen {
     /// The other host.
@@ -171,8 +172,8 @@ pub struct ProbeSeen {
     pub address: String,
     /// The port.
     pub port: u16,
-    /// UDP; else TCP.
+    /// Whether the port is UDP rather than TCP.
     pub udp: bool,
-    /// What came of it.
+    /// The outcome of the probe.
     pub reached: Reached,
 }

@@ -1,4 +1,4 @@
-//! Whether there is a good snapshot of each server, and where it should be.
+//! Checks that each server has a good snapshot in the expected location.
 
 use super::finding::{Check, Finding};
 use super::scene::Scene;
@@ -6,7 +6,7 @@ use super::store::best_view;
 use super::text::time;
 use crate::cluster::snapshots::SnapshotStanding;
 
-/// Judges the built-in servers by their own reports, and K3s servers by what was found on them.
+/// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
 pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     let reported = best_view(scene).into_iter().flat_map(|view| &view.snapshots);
     let found = scene.servers().filter_map(|host| host.snapshots.as_ref());
@@ -25,13 +25,13 @@ fn judge(scene: &Scene, standing: &SnapshotStanding) -> Vec<Finding> {
         Finding::bad(Check::Snapshots, value.clone(), message)
             .action(scene.command("snapshot save --all"))
     };
-    // That S3 cannot be listed does not prove that a snapshot is missing there.
+    // A failure to list S3 does not prove that a snapshot is missing there.
     let certain = SnapshotStanding { s3_error: None, ..standing.clone() };
     let mut findings: Vec<Finding> = certain.warnings().into_iter().map(bad).collect();
     if let Some(why) = &standing.s3_error {
         let message = format!("the snapshots in S3 cannot be listed: {why}");
         let found = Finding::warning(Check::Snapshots, value.clone(), message);
-        findings.push(found.action("check the server's S3 settings, and its way to the endpoint"));
+        findings.push(found.action("check the server's S3 settings and its connection to the endpoint"));
     }
     if findings.is_empty() {
         findings.push(Finding::good(Check::Snapshots, value));

@@ -1,4 +1,4 @@
-//! The store: quorum, members, learners, lag, alarms, quota.
+//! Checks the store: quorum, members, learners, lag, alarms and quota.
 
 use super::finding::{Check, Finding, Severity};
 use super::limits::{LAG_BAD, LAG_WARNED, LEARNER_AGE_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT};
@@ -10,7 +10,7 @@ use crate::cluster::quorum::{quorum, survives};
 use crate::cluster::safety::node_of;
 use crate::cluster::view::{ClusterView, MemberView};
 
-/// All of it.
+/// Runs all checks of this module.
 pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     match best_view(scene) {
@@ -28,23 +28,24 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     findings
 }
 
-/// What the servers that answer see; one that sees a leader counts more.
+/// Returns the view of a responding server, preferring one that sees a leader.
 pub(super) fn best_view(scene: &Scene) -> Option<&ClusterView> {
     crate::cluster::apart::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
 }
 
-/// No server answers.
+/// Returns the finding for a cluster in which no server responds.
 fn silence(scene: &Scene) -> Finding {
     if scene.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
         let why = "no server has data: there is no cluster yet";
         return Finding::unknown(Check::Quorum, why).action(scene.command("up"));
     }
-    let message = "no server answers: nothing can be read or written";
+    let message = "no server responds: nothing can be read or written";
     let action = if scene.servers().any(HostSeen::logs_full_store) {
         defrag_action(scene)
     } else if scene.servers().filter(|host| host.is_running()).count() * 2 > scene.servers().count()
     {
-        "most servers run or are restarting: look again in a minute, and at each server's finding"
+        "most servers are running or restarting: check again in a minute, and see each \
+             server's finding"
             .to_owned()
     } else {
         scene.command("up")
@@ -52,7 +53,7 @@ fn silence(scene: &Scene) -> Finding {
     Finding::bad(Check::Quorum, "none", message).action(action)
 }
 
-/// Returns the action against a full store.
+/// Returns the recommended action for a full store.
 pub(super) fn defrag_action(scene: &Scene) -> String {
     format!("compact, defragment and clear the alarm: {}", scene.command("defrag"))
 }
@@ -67,12 +68,12 @@ fn voters(scene: &Scene, view: &ClusterView) -> Finding {
     match survives(voters, healthy) {
         None => Finding::bad(Check::Quorum, value, format!("the quorum is lost: {arithmetic}"))
             .action(format!(
-                "bring back the servers that still have their data: {}; if their disks are gone, \
-                 restore a snapshot",
+                "start the servers that still have their data: {}; if their disks are \
+                     lost, restore a snapshot",
                 scene.command("up")
             )),
         Some(0) if voters > 1 => {
-            let message = format!("no further failure is survived: {arithmetic}");
+            let message = format!("the cluster cannot survive another failure: {arithmetic}");
             Finding::warning(Check::Quorum, value, message).action(scene.command("up"))
         }
         Some(_) => Finding::good(Check::Quorum, value),
@@ -130,7 +131,7 @@ fn down(
         Some(host) => {
             let cause = symptoms.of(&host.name, SLOWING);
             let cause = cause
-                .unwrap_or_else(|| "its node answers here: the others do not reach it".to_owned());
+                .unwrap_or_else(|| "its node responds locally, but the other members cannot reach it".to_owned());
             (cause, super::nodes::look_and_mend(scene, host))
         }
     };
@@ -149,18 +150,20 @@ fn learner(
     let age_s = view.nodes.iter().find(|seen| seen.name == node);
     let age_s = age_s.map(|seen| scene.now_unix_s.saturating_sub(seen.created_unix_s));
     let action = format!(
-        "let its server come up: {}; or take it out, so that others can join: `etcdctl member remove {}`",
+        "start its server: {}; or remove the member so that others can join: `etcdctl \
+             member remove {}`",
         scene.command("up"),
         member.hex_id().unwrap_or("ID")
     );
     if !member.healthy {
-        let message = format!("its member {name} is a learner that does not answer: it is stuck");
+        let message = format!("its member {name} is a learner that does not respond: it is stuck");
         return Finding::bad(Check::Learners, "stuck", message).action(action);
     }
     if age_s.is_some_and(|age| age > LEARNER_AGE_S) {
         let cause = symptoms.of(node, SLOWING);
         let message = format!(
-            "its member {name} is still a learner, {} entries behind, {} after its node came{}",
+            "its member {name} is still a learner, {} entries behind, {} after its node \
+                 registered{}",
             member.lag.unwrap_or(0),
             time(age_s.unwrap_or(0)),
             because(cause.as_deref())
@@ -182,10 +185,10 @@ fn behind(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
     } else {
         Finding::bad(Check::Lag, value, message)
     };
-    found.action("look again in a minute: a member that was away catches up by itself")
+    found.action("check again in a minute: a member that was offline catches up automatically")
 }
 
-/// Each alarm once, whoever tells of it.
+/// Reports each alarm once, however many servers report it.
 fn alarms(scene: &Scene) -> Vec<Finding> {
     let mut alarms: Vec<&str> = scene
         .servers()
@@ -195,20 +198,20 @@ fn alarms(scene: &Scene) -> Vec<Finding> {
     alarms.sort_unstable();
     alarms.dedup();
     let finding = |alarm: &&str| {
-        let message = format!("the alarm {alarm} stands");
+        let message = format!("the alarm {alarm} is active");
         let found = Finding::bad(Check::Alarms, *alarm, message);
         if alarm.starts_with("NOSPACE") {
             let sizes = scene.servers().filter_map(|host| host.counters.as_ref());
             let largest = sizes.max_by_key(|counters| counters.store_bytes);
             let evidence = largest.filter(|counters| counters.quota_bytes > 0).map(|counters| {
                 let (used, quota) = (counters.store_bytes, counters.quota_bytes);
-                format!(": the store has {} of {}", size(used), size(quota))
+                format!(": the store uses {} of {}", size(used), size(quota))
             });
             let message = format!("{}{}", found.message, evidence.unwrap_or_default());
             let found = Finding { message, ..found };
             return found.action(defrag_action(scene));
         }
-        found.action("replace the member that is named: its data differs from the others'")
+        found.action("replace the named member: its data differs from that of the others")
     };
     let mut found: Vec<Finding> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
@@ -233,7 +236,7 @@ fn quota(scene: &Scene, host: &HostSeen) -> Option<Finding> {
         _ => return Some(Finding::good(Check::Quota, value).on(&host.name)),
     };
     let message = format!(
-        "its store has {} of its quota of {}",
+        "its store uses {} of its {} quota",
         size(counters.store_bytes),
         size(counters.quota_bytes)
     );

@@ -1,8 +1,8 @@
-//! What was found so far, as the likely cause of what is found next.
+//! Uses earlier findings as the likely causes of later ones.
 
 use super::finding::{Check, Finding, Severity};
 
-/// What makes a member slow or lose the leader.
+/// The checks whose failure can slow a member down or cause leader loss.
 pub(super) const SLOWING: &[Check] = &[
     Check::Reach,
     Check::Disk,
@@ -13,7 +13,7 @@ pub(super) const SLOWING: &[Check] = &[
     Check::Memory,
 ];
 
-/// What keeps a node from running.
+/// The checks whose failure can keep a node from running.
 pub(super) const STOPPING: &[Check] =
     &[Check::Certificates, Check::Disk, Check::Ports, Check::Clock, Check::Network, Check::Memory];
 
@@ -21,7 +21,8 @@ pub(super) const STOPPING: &[Check] =
 pub(super) struct Symptoms<'a>(pub(super) &'a [Finding]);
 
 impl Symptoms<'_> {
-    /// What is wrong with `host` that one of `checks` found, in one text; `None` when nothing is.
+    /// Joins the messages of the problems that `checks` found on `host`. Returns `None` if there
+    /// are none.
     pub(super) fn of(&self, host: &str, checks: &[Check]) -> Option<String> {
         let counts = |found: &&Finding| {
             found.severity >= Severity::Warning
@@ -34,7 +35,7 @@ impl Symptoms<'_> {
     }
 }
 
-/// ` (likely because: …)`, or nothing when no cause is known.
+/// Returns `; likely because …`, or an empty string if no cause is known.
 pub(super) fn because(cause: Option<&str>) -> String {
     cause.map_or_else(String::new, |cause| format!("; likely because {cause}"))
 }

@@ -1,8 +1,8 @@
-//! Numbers as people read them.
+//! Formats numbers for display.
 
 use super::limits::MIB;
 
-/// Microseconds as milliseconds with one place: `0.4 ms`; below 100 µs with two.
+/// Formats microseconds as milliseconds with one decimal (`0.4 ms`), or two below 100 µs.
 pub(super) fn ms(us: u64) -> String {
     if us < 100 {
         return format!("0.{:02} ms", us / 10);
@@ -10,18 +10,18 @@ pub(super) fn ms(us: u64) -> String {
     format!("{}.{} ms", us / 1000, us % 1000 / 100)
 }
 
-/// Bytes in GiB with one place, or in MiB when they are fewer.
+/// Formats bytes as GiB with one decimal, or as MiB below 1 GiB.
 pub(super) fn size(bytes: u64) -> String {
     const GIB: u64 = 1024 * MIB;
     if bytes < GIB { mib(bytes) } else { format!("{}.{} GiB", bytes / GIB, bytes % GIB * 10 / GIB) }
 }
 
-/// Bytes in MiB.
+/// Formats bytes as MiB.
 pub(super) fn mib(bytes: u64) -> String {
     format!("{} MiB", bytes / MIB)
 }
 
-/// Seconds in the largest unit that fits: `40 s`, `12 min`, `5 h`, `9 days`.
+/// Formats seconds in the largest suitable unit: `40 s`, `12 min`, `5 h`, `9 days`.
 pub(super) fn time(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -31,7 +31,7 @@ pub(super) fn time(seconds: u64) -> String {
     }
 }
 
-/// Share of a whole in percent; 100 of nothing.
+/// Returns `part` as a percentage of `whole`, or 100 if `whole` is zero.
 pub(super) fn percent(part: u64, whole: u64) -> u64 {
     let share = u128::from(part) * 100;
     share.checked_div(u128::from(whole)).map_or(100, |share| u64::try_from(share).unwrap_or(100))

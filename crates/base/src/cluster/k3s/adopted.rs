@@ -1,4 +1,4 @@
-//! The inventory of a K3s cluster that somebody else made, from what its nodes say. Pure.
+//! Builds an inventory for an existing K3s cluster from the state of its nodes. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::super::layout::Role;
 use super::flags;
 use super::installed::{Installed, as_config};
 
-/// Settings that are a node's own, not its role's.
+/// Settings that belong to an individual node rather than to its role.
 const OF_A_NODE: [&str; 10] = [
     "disable-apiserver",
     "disable-controller-manager",
@@ -45,32 +45,34 @@ const EXPRESSED_ELSEWHERE: [&str; 13] = [
 /// A node of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// It is a server.
+    /// Whether the node is a server.
     pub is_server: bool,
-    /// The version that it runs.
+    /// The K3s version that the node runs.
     pub version: String,
-    /// Its address in the cluster.
+    /// The node's address in the cluster.
     pub internal_ip: String,
-    /// How its host is reached, as variables of the inventory.
+    /// The inventory variables for connecting to the node's host.
     pub connection: Map<String, Json>,
-    /// The K3s on its host; `None` when nobody could look.
+    /// The K3s installation on the host; `None` if the host could not be inspected.
     pub installed: Option<Installed>,
-    /// The address that its host has by itself.
+    /// The host's default address.
     pub default_address: Option<String>,
 }
 
-/// What came of it.
+/// The result of adopting a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Adopted {
     /// The inventory.
     pub inventory: Json,
-    /// Settings that are secrets and are not in it: new nodes do not get them by themselves.
+    /// The secret settings that were left out of the inventory. New nodes do not get them
+    /// automatically.
     pub secrets: BTreeSet<String>,
 }
 
-/// The inventory of the cluster called `name`; `is_secret` knows the names of secrets.
+/// Builds the inventory of the cluster called `name`. `is_secret` identifies secret settings by
+/// name.
 pub fn inventory(name: &str, nodes: &[Node], is_secret: impl Fn(&str) -> bool) -> Adopted {
     let mut vars = Map::new();
     vars.insert("cluster_name".to_owned(), name.into());
@@ -138,7 +140,7 @@ impl Adopted {
     }
 }
 
-/// What is equal in all of them.
+/// Returns the entries that are equal in all maps, except `ansible_host`.
 fn common(all: &[&Map<String, Json>]) -> Map<String, Json> {
     let Some((first, others)) = all.split_first() else { return Map::new() };
     let everywhere = |(key, value): &(&String, &Json)| {
@@ -147,7 +149,8 @@ fn common(all: &[&Map<String, Json>]) -> Map<String, Json> {
     first.iter().filter(everywhere).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// The address that nodes come back through when it is none of theirs: a load balancer's.
+/// Returns the API endpoint variables if nodes connect through an address that belongs to none of
+/// them, such as a load balancer's.
 fn entry(nodes: &[Node]) -> Map<String, Json> {
     let urls = nodes.iter().filter_map(|node| node.installed.as_ref()?.setting("server"));
     let parts = urls.filter_map(|url| {
@@ -178,7 +181,8 @@ fn own_vars(node: &Node, shared: &Map<String, Json>) -> Map<String, Json> {
     let connection = node.connection.iter().filter(|(key, _)| !shared.contains_key(*key));
     let mut vars: Map<String, Json> =
         connection.map(|(key, value)| (key.clone(), value.clone())).collect();
-    // Where the host would say something else, and where it could not be asked.
+    // Set `node_ip` if it differs from the default address, or from `ansible_host` when the host
+    // could not be inspected.
     let by_itself = match &node.installed {
         Some(_) => node.default_address.as_deref(),
         None => vars.get("ansible_host").and_then(Json::as_str),
@@ -201,7 +205,7 @@ fn own_vars(node: &Node, shared: &Map<String, Json>) -> Map<String, Json> {
     vars
 }
 
-/// The settings that all nodes of a role have, so that the next one gets them, too.
+/// Returns the settings shared by all nodes of a role, so that new nodes get them too.
 fn config(
     role: Role,
     nodes: &[&Node],
@@ -303,7 +307,7 @@ mod tests {
         nodes[1].version = "v1.31.0+k3s1".to_owned();
         let found = inventory("x", &nodes, |_| false).inventory;
         assert_eq!(found.pointer("/all/vars/k3s_version"), None);
-        assert_eq!(found.pointer("/all/vars/api_endpoint"), None, "it is a node's");
+        assert_eq!(found.pointer("/all/vars/api_endpoint"), None, "the address belongs to a node");
         let of_second = found.pointer("/all/children/servers/hosts/s2/k3s_version");
         assert_eq!(of_second, Some(&json!("v1.31.0+k3s1")));
     }

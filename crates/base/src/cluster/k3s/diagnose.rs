@@ -1,23 +1,25 @@
-//! Why a K3s node does not come up: from the text of its log to the cause and what to do. Pure.
+//! Diagnoses why a K3s node does not start, by mapping its log to a cause and a remedy. Performs no
+//! I/O.
 //!
-//! K3s says everything somewhere in its log, and goes on trying for ever with most of it; the texts
-//! are those of its sources, older ones among them.
+//! K3s logs every error somewhere, and retries most of them indefinitely. The patterns come from
+//! the K3s sources, including older releases.
 
 use super::log::{is_store_full, names_cause, relevant_lines};
 
-/// What is wrong, and what mends it.
+/// A cause of failure and its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diagnosis {
     /// The cause, in one line.
     pub cause: &'static str,
-    /// What to do.
+    /// The recommended action.
     pub remedy: &'static str,
 }
 
 /// K3s's refusal to start with files that differ from the datastore (`pkg/cluster/bootstrap.go`).
 const NEWER_THAN_DATASTORE: &str = "newer than datastore and could cause a cluster outage";
 
-/// That refusal for the keys of Secrets, where K3s's own advice to remove the file can lose data.
+/// The diagnosis for that refusal when it concerns the Secret encryption keys. In that case, K3s's
+/// own advice to remove the file can lose data.
 const NEWER_ENCRYPTION_KEYS: Diagnosis = Diagnosis {
     cause: "this server has encryption keys for Secrets that the datastore lacks: a key rotation was \
             interrupted, or an older snapshot was restored",
@@ -32,15 +34,17 @@ const STORE_FULL: Diagnosis = Diagnosis {
     remedy: "run `k3sup-rs defrag`, which also works while K3s keeps crashing",
 };
 
-/// Texts of the log, any of which means the diagnosis. Those that say the cause come before those
-/// that only say the consequence.
+/// Log patterns and the diagnosis that any of them implies. Patterns for root causes come before
+/// those for symptoms.
 const TABLE: &[(&[&str], Diagnosis)] = &[
     (
         &["token CA hash does not match the Cluster CA certificate hash"],
         Diagnosis {
-            cause: "the token is of another cluster: its CA hash is not that of the CA that the server shows",
-            remedy: "take the token from server/node-token in the data directory of a server of this \
-                     cluster; or the address leads to another cluster's server",
+            cause: "the token belongs to another cluster: its CA hash does not match the CA that \
+                 the server presents",
+            remedy: "use the token from server/node-token in the data directory of one of this \
+                 cluster's servers, and check that the address does not point to another \
+                 cluster",
         },
     ),
     (
@@ -63,7 +67,8 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         &["etcd: snapshot path does not exist"],
         Diagnosis {
             cause: "the snapshot to restore is not on this server",
-            remedy: "`k3sup-rs snapshot ls` shows where snapshots are, and `k3sup-rs snapshot push` uploads one",
+            remedy: "`k3sup-rs snapshot ls` lists the snapshots and their locations, and \
+                 `k3sup-rs snapshot push` uploads one",
         },
     ),
     (
@@ -96,32 +101,33 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         ],
         Diagnosis {
             cause: "the token is not the cluster's",
-            remedy: "set `token` to what server/token in the data directory of a running server says; a \
-                     server token joins servers and agents, an agent token agents only",
+            remedy: "set `token` to the content of server/token in the data directory of a \
+                 running server; a server token joins servers and agents, an agent token only \
+                 agents",
         },
     ),
     (
         &["critical configuration value mismatch", "critical configuration mismatched"],
         Diagnosis {
             cause: "a setting that all servers must share differs from the running servers'",
-            remedy: "the log names the setting (`critical configuration mismatched: …`); set it in `config` \
-                     of the group of servers, not of one host",
+            remedy: "the log names the setting (`critical configuration mismatched: …`); set it \
+                 in `config` for the server group, not for a single host",
         },
     ),
     (
         &["Node password rejected", "unable to verify password for node"],
         Diagnosis {
-            cause: "the node's password is not the one that the cluster keeps for its name: the host was \
-                    reinstalled, or another host has the same name",
-            remedy: "`kubectl -n kube-system delete secret NAME.node-password.k3s`, or keep \
-                     /etc/rancher/node when a host is installed anew",
+            cause: "the node's password does not match the one that the cluster stores for its \
+                 name: the host was reinstalled, or another host has the same name",
+            remedy: "`kubectl -n kube-system delete secret NAME.node-password.k3s`, or preserve \
+                 /etc/rancher/node when reinstalling a host",
         },
     ),
     (
         &["duplicate node name found"],
         Diagnosis {
-            cause: "the cluster knows another node of this name, or this one from before it was installed \
-                    anew",
+            cause: "the cluster already has another node of this name, or this node from before \
+                 it was reinstalled",
             remedy: "run again with a reachable server in the inventory: the old node is removed first; or \
                      `kubectl delete node NAME` and its secret NAME.node-password.k3s in kube-system",
         },
@@ -139,14 +145,15 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         &["server time isn't set properly", "certificate has expired or is not yet valid"],
         Diagnosis {
             cause: "the clock of this host, or of the server, is wrong, or a certificate has expired",
-            remedy: "set the clock right (NTP); `k3s certificate check` on the host shows certificates",
+            remedy: "correct the clock (NTP); `k3s certificate check` on the host lists the \
+                 certificates",
         },
     ),
     (
         &["tombstone file has been detected", "This node has been removed from the cluster"],
         Diagnosis {
             cause: "this server's member was removed from the cluster",
-            remedy: "run again: its data is set aside and it joins as a new member",
+            remedy: "run again: its data is moved aside and it joins as a new member",
         },
     ),
     (
@@ -155,30 +162,32 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
             "this server is a not a member of the etcd cluster",
         ],
         Diagnosis {
-            cause: "the data on this server's disk is of a member that the cluster does not have (its address \
-                    may have changed)",
-            remedy: "give it its old address, or `k3sup-rs reset --limit` it and run again: it joins anew",
+            cause: "the data on this server's disk belongs to a member that the cluster does not \
+                 have (its address may have changed)",
+            remedy: "restore its old address, or `k3sup-rs reset --limit` it and run again so \
+                 that it joins as a new member",
         },
     ),
     (
         &["etcd disabled"],
         Diagnosis {
             cause: "the server to join through has no embedded etcd",
-            remedy: "join through one that has, or set `datastore_endpoint` on all servers",
+            remedy: "join through a server with embedded etcd, or set `datastore_endpoint` on all \
+                 servers",
         },
     ),
     (
         &["no space left on device"],
         Diagnosis {
             cause: "the disk is full",
-            remedy: "make room under /var/lib/rancher and run again",
+            remedy: "free up space under /var/lib/rancher and run again",
         },
     ),
     (
         &["bind: address already in use"],
         Diagnosis {
-            cause: "another process has a port that K3s needs",
-            remedy: "the log names the port; `ss -ltnp` on the host shows who has it",
+            cause: "another process is using a port that K3s needs",
+            remedy: "the log names the port; `ss -ltnp` on the host shows which process is using it",
         },
     ),
     (
@@ -197,14 +206,15 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         &["flag provided but not defined"],
         Diagnosis {
             cause: "this version of K3s does not know a setting",
-            remedy: "the log names it; take it out of `config`, or use a K3s that has it",
+            remedy: "the log names the setting; remove it from `config`, or use a K3s version \
+                 that supports it",
         },
     ),
     (
         &["panic: "],
         Diagnosis {
             cause: "K3s itself crashed",
-            remedy: "the log has the trace of its crash; another version may not crash",
+            remedy: "the log contains the stack trace; another version may not crash",
         },
     ),
     (
@@ -214,24 +224,26 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
             "unhealthy cluster",
         ],
         Diagnosis {
-            cause: "another member is still joining, or the cluster is not healthy: etcd takes one at a time",
-            remedy: "`k3sup-rs status` shows the members; bring up or remove the one that is not healthy, then \
-                     run again",
+            cause: "another member is still joining, or the cluster is not healthy: etcd adds \
+                 members one at a time",
+            remedy: "`k3sup-rs status` shows the members; start or remove the unhealthy one, then \
+                 run again",
         },
     ),
     (
         &["has not yet been promoted from learner to voting member"],
         Diagnosis {
             cause: "the member has not caught up with the cluster's data yet",
-            remedy: "wait and run again; when it does not move, look at the disks and at port 2380 between the \
-                     servers",
+            remedy: "wait and run again; if there is no progress, check the disks and port 2380 \
+                 between the servers",
         },
     ),
     (
         &["etcdserver: no leader", "Waiting to retrieve etcd cluster member list"],
         Diagnosis {
-            cause: "the cluster has no leader: fewer of its servers run than a quorum",
-            remedy: "start the other servers; `k3sup-rs up` starts all that have data together",
+            cause: "the cluster has no leader: too few servers are running for a quorum",
+            remedy: "start the other servers; `k3sup-rs up` starts all servers that have data \
+                 concurrently",
         },
     ),
     (
@@ -244,14 +256,14 @@ const TABLE: &[(&[&str], Diagnosis)] = &[
         ],
         Diagnosis {
             cause: "the server to join through cannot be reached",
-            remedy: "6443 must be open from every node to every server, 2379 and 2380 between servers, each at \
-                     the server's own address too",
+            remedy: "port 6443 must be open from every node to every server, and 2379 and 2380 \
+                 between servers, including at each server's own address",
         },
     ),
 ];
 
-/// The cause that the log of a node tells, if it is one that is known. The last of several causes
-/// that exclude each other is not looked for: the table's order decides.
+/// Returns the known cause that a node's log indicates, if any. If several causes match, the order
+/// of the table decides, not the order in the log.
 pub fn diagnose(log: &str) -> Option<Diagnosis> {
     let lines = relevant_lines(log);
     let has_newer_keys =
@@ -266,7 +278,7 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
     TABLE.iter().find(|(texts, _)| texts.iter().any(says)).map(|(_, found)| *found)
 }
 
-/// Lines of a log that are worth showing: those that name a cause, and the last ones.
+/// Returns the log lines worth showing: those that name a cause, and the `last` final ones.
 pub fn telling_lines(log: &str, last: usize) -> String {
     let lines = relevant_lines(log);
     let tail = lines.len().saturating_sub(last);
@@ -275,7 +287,7 @@ pub fn telling_lines(log: &str, last: usize) -> String {
     for line in
         lines.iter().take(tail).copied().filter(telling).chain(lines.iter().skip(tail).copied())
     {
-        // A unit that is started again and again says the same each time.
+        // A unit in a restart loop repeats the same line.
         if kept.last() != Some(&line) {
             kept.push(line);
         }
@@ -287,7 +299,7 @@ pub fn telling_lines(log: &str, last: usize) -> String {
 mod tests {
     use super::*;
 
-    /// A line of K3s's log, and a word of the cause that it must lead to.
+    /// Pairs of a K3s log line and a phrase that the resulting cause must contain.
     const CASES: &[(&str, &str)] = &[
         (
             "level=fatal msg=\"starting kubernetes: preparing server: token CA hash does not match the Cluster \

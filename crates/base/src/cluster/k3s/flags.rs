@@ -1,8 +1,8 @@
-//! K3s's settings: what an inventory may say in `config`, for servers and for agents.
+//! The K3s settings that an inventory may put in `config`, for servers and for agents.
 //!
-//! K3s finds out only at the join that servers differ; here that is found before a host is touched. A
-//! setting that is not listed here may belong to a newer K3s, so it is not an error: the K3s binary on
-//! the host is asked about it (`playbooks/k3s/check-settings.yml`).
+//! K3s detects mismatched servers only when they join; this module does so before any host is
+//! changed. An unlisted setting may belong to a newer K3s, so it is not an error: it is checked
+//! against the K3s binary on the host (`playbooks/k3s/check-settings.yml`).
 
 use std::collections::BTreeMap;
 
@@ -51,10 +51,10 @@ const NODE: &[&str] = &[
     "enable-pprof",
 ];
 
-/// Settings of agents alone.
+/// Agent-only settings.
 const AGENT: &[&str] = &["disable-apiserver-lb"];
 
-/// Settings of servers alone (k3s `pkg/cli/cmds/server.go`).
+/// Server-only settings (k3s `pkg/cli/cmds/server.go`).
 const SERVER: &[&str] = &[
     "https-listen-port",
     "supervisor-port",
@@ -129,38 +129,39 @@ const SERVER: &[&str] = &[
     "system-default-registry",
 ];
 
-/// Settings that are this program's business, and what to do instead.
+/// Settings that k3sup-rs manages itself, each with a hint on what to do instead.
 const OWN: &[(&str, &str)] = &[
-    ("node-name", "a node is called what its host is called in the inventory"),
+    ("node-name", "a node is named after its host in the inventory"),
     (
         "with-node-id",
-        "a node is called what its host is called in the inventory, where no two have the same name",
+        "a node is named after its host in the inventory, where names are already unique",
     ),
     ("token", "set the variable `token`"),
     ("token-file", "set the variable `token`"),
     ("agent-token", "set the variable `agent_token`"),
     ("agent-token-file", "set the variable `agent_token`"),
-    ("server", "it is decided by what is on the servers; `api_endpoint` names a load balancer"),
+    ("server", "it is derived from the state of the servers; `api_endpoint` names a load balancer"),
     (
         "cluster-init",
-        "it is decided by what is on the servers, so that no second cluster is founded",
+        "it is derived from the state of the servers, so that no second cluster is created",
     ),
-    ("cluster-reset", "it is no setting but an act"),
-    ("cluster-reset-restore-path", "it is no setting but an act"),
+    ("cluster-reset", "it is a one-time operation, not a setting"),
+    ("cluster-reset-restore-path", "it is a one-time operation, not a setting"),
     ("datastore-endpoint", "set the variable `datastore_endpoint`"),
-    ("datastore-cafile", "set the variable `datastore_cafile` to a file on this machine"),
-    ("datastore-certfile", "set the variable `datastore_certfile` to a file on this machine"),
-    ("datastore-keyfile", "set the variable `datastore_keyfile` to a file on this machine"),
+    ("datastore-cafile", "set the variable `datastore_cafile` to a file on the control node"),
+    ("datastore-certfile", "set the variable `datastore_certfile` to a file on the control node"),
+    ("datastore-keyfile", "set the variable `datastore_keyfile` to a file on the control node"),
     ("data-dir", "the data is in /var/lib/rancher/k3s; mount a file system there"),
     ("write-kubeconfig", "it is in /etc/rancher/k3s/k3s.yaml; `k3sup-rs kubeconfig` fetches it"),
     ("write-kubeconfig-name", "`k3sup-rs kubeconfig --context` names it"),
-    ("log", "with a log file K3s says that it is ready at once, and a start proves nothing"),
-    ("config", "it is the file that is written"),
+    ("log", "with a log file, K3s reports that it is ready at once, so a successful start proves \
+         nothing"),
+    ("config", "k3sup-rs writes the configuration file itself"),
 ];
 
-/// Settings that must be equal on all servers: those that K3s compares at a join
+/// Settings that must be equal on all servers: those that K3s compares on join
 /// (`CriticalControlArgs` in k3s `pkg/daemons/config/types.go`), and those that it does not compare
-/// and that break a cluster all the same.
+/// but that break a cluster if they differ.
 const COMMON: &[&str] = &[
     "cluster-cidr",
     "cluster-dns",
@@ -181,11 +182,12 @@ const COMMON: &[&str] = &[
     "supervisor-metrics",
 ];
 
-/// The only one of the packaged components that `disable` must name on all servers or on none: K3s
-/// compares that it is disabled (`disable-service-lb`), and nothing else of the list.
+/// The only packaged component that `disable` must list on all servers or on none. K3s compares
+/// this entry (`disable-service-lb`) and no other in the list.
 const COMMON_COMPONENT: &str = "servicelb";
 
-/// The settings behind `server_role` (K3s: "Managing Server Roles"); `None` when there is no such role.
+/// Returns the settings that implement a `server_role` (K3s: "Managing Server Roles"), or `None`
+/// for an unknown role.
 pub fn of_server_role(role: &str) -> Option<&'static [&'static str]> {
     match role {
         "all" => Some(&[]),
@@ -195,7 +197,7 @@ pub fn of_server_role(role: &str) -> Option<&'static [&'static str]> {
     }
 }
 
-/// What a server with this `config` does.
+/// Returns the components that a server with this `config` runs.
 pub fn duties(config: &Map<String, Json>) -> Duties {
     let is_set = |key: &str| match config.get(key) {
         Some(Json::String(text)) => text.eq_ignore_ascii_case("true"),
@@ -204,7 +206,7 @@ pub fn duties(config: &Map<String, Json>) -> Duties {
     Duties { store: !is_set("disable-etcd"), api: !is_set("disable-apiserver") }
 }
 
-/// What is wrong with the `config` of a host with `role`, one text for each finding.
+/// Validates the `config` of a host with `role`. Returns one message per problem.
 pub fn check(role: Role, config: &Map<String, Json>) -> Vec<String> {
     config.keys().filter_map(|key| wrong(role, key)).collect()
 }
@@ -214,9 +216,9 @@ fn wrong(role: Role, key: &str) -> Option<String> {
     if let Some((_, instead)) = OWN.iter().find(|(own, _)| *own == name) {
         return Some(format!("`{name}` cannot be set in `config`: {instead}"));
     }
-    // What is only for the others is left out of a node's file, so that one `config` does for all.
+    // Server settings are omitted from an agent's file, so that one `config` works for all hosts.
     let misplaced = role == Role::Server && AGENT.contains(&name);
-    misplaced.then(|| format!("`{name}` is a setting of agents"))
+    misplaced.then(|| format!("`{name}` is an agent setting"))
 }
 
 /// Returns a warning if `name` is not a K3s setting that this program knows, with the closest known name.
@@ -231,7 +233,8 @@ pub fn unknown_setting_warning(name: &str) -> Option<String> {
     Some(format!("`{name}` is not a K3s setting that this k3sup-rs knows{suggestion}"))
 }
 
-/// The settings of `config` that a node with `role` has: an agent dies of a server's.
+/// Returns the settings of `config` that apply to a node with `role`. An agent fails to start with
+/// a server setting.
 pub fn of_role(role: Role, config: &Map<String, Json>) -> Map<String, Json> {
     let for_others: &[&str] = if role == Role::Agent { SERVER } else { AGENT };
     let kept = config
@@ -240,8 +243,8 @@ pub fn of_role(role: Role, config: &Map<String, Json>) -> Map<String, Json> {
     kept.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// Settings that must be equal on all servers and are not: one text for each, with the servers and
-/// their values.
+/// Returns one message for each setting that must be equal on all servers but differs, listing the
+/// servers and their values.
 pub fn differences(servers: &[(&str, &Map<String, Json>)]) -> Vec<String> {
     let differs = |what: &str, value: &dyn Fn(&Map<String, Json>) -> String| {
         let mut by_value: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -268,12 +271,13 @@ pub fn differences(servers: &[(&str, &Map<String, Json>)]) -> Vec<String> {
     common.chain(component).collect()
 }
 
-/// The value of a setting, which may be written `key+` to add to what other files say.
+/// Returns the value of a setting, which may be written as `key+` to append to the values from
+/// other files.
 fn said<'a>(config: &'a Map<String, Json>, key: &str) -> Option<&'a Json> {
     config.get(key).or_else(|| config.get(&format!("{key}+")))
 }
 
-/// A value so that what means the same reads the same: a comma list and a list, in any order.
+/// Normalizes a value so that comma-separated strings and lists compare equal, in any order.
 fn canonical(value: Option<&Json>) -> String {
     if value.is_none_or(Json::is_null) {
         return "not set".to_owned();
@@ -283,7 +287,7 @@ fn canonical(value: Option<&Json>) -> String {
     words.join(",")
 }
 
-/// The words of a list, or of a text with commas between them.
+/// Returns the items of a list or of a comma-separated string.
 fn words(value: Option<&Json>) -> Vec<String> {
     match value {
         None | Some(Json::Null) => Vec::new(),
@@ -306,7 +310,7 @@ mod tests {
     fn map(value: Json) -> Map<String, Json> {
         match value {
             Json::Object(map) => map,
-            other => panic!("{other} is no mapping"),
+            other => panic!("{other} is not a mapping"),
         }
     }
 
@@ -323,20 +327,20 @@ mod tests {
             (
                 Role::Agent,
                 json!({ "with-node-id": true }),
-                "`with-node-id` cannot be set in `config`: a node is called what its host is called in the \
-                 inventory, where no two have the same name",
+                "`with-node-id` cannot be set in `config`: a node is named after its host \
+                     in the inventory, where names are already unique",
             ),
             (Role::Server, json!({ "setting-of-a-newer-k3s": "x" }), ""),
             (
                 Role::Server,
                 json!({ "cluster-init": true }),
-                "`cluster-init` cannot be set in `config`: it is decided by what is on the servers, so \
-                 that no second cluster is founded",
+                "`cluster-init` cannot be set in `config`: it is derived from the state \
+                     of the servers, so that no second cluster is created",
             ),
             (
                 Role::Server,
                 json!({ "disable-apiserver-lb": true }),
-                "`disable-apiserver-lb` is a setting of agents",
+                "`disable-apiserver-lb` is an agent setting",
             ),
         ] {
             assert_eq!(check(role, &map(config)).join("\n"), expected);

@@ -1,12 +1,12 @@
-//! Kubeconfig files: a server's own one made fit for use from elsewhere, and merged with what a
-//! person has. Pure: documents in, documents out.
+//! Adapts a server's kubeconfig for remote use, and merges it into the user's kubeconfig. Performs
+//! no I/O.
 
 use serde_json::{Map, Value as Json, json};
 
 /// The lists of a kubeconfig whose entries have names.
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
-/// The fields of a cluster or user that are taken from a server. They hold data and nothing else.
+/// The fields of a cluster or user that are copied from a server. They contain only inline data.
 const INLINE_FIELDS: [&str; 6] = [
     "certificate-authority-data",
     "client-certificate-data",
@@ -16,7 +16,7 @@ const INLINE_FIELDS: [&str; 6] = [
     "username",
 ];
 
-/// Fields that make kubectl run a program, read a local file or talk to someone else. K3s never
+/// Fields that make kubectl run a program, read a local file or contact another host. K3s never
 /// writes them.
 const REFUSED_FIELDS: [&str; 8] = [
     "auth-provider",
@@ -29,12 +29,12 @@ const REFUSED_FIELDS: [&str; 8] = [
     "tokenFile",
 ];
 
-/// The kubeconfig that K3s writes on a server (`server: https://127.0.0.1:6443`; cluster, user and
-/// context called `default`), with `server` as the address and `name` as cluster, user and context.
-/// Only inline certificates and credentials are copied from it.
+/// Adapts the kubeconfig that K3s writes on a server (`server: https://127.0.0.1:6443`; cluster,
+/// user and context named `default`), using `server` as the address and `name` for the cluster,
+/// user and context. Only inline certificates and credentials are copied.
 ///
 /// # Errors
-/// It is not such a file: what is missing, or which field makes it unsafe to use.
+/// Fails if an entry is missing or a field is unsafe to use. The message names it.
 pub fn adapted(own: &Json, name: &str, server: &str) -> Result<Json, String> {
     let first = |list: &str, key: &str| {
         let found = own.get(list).and_then(|list| list.get(0)).and_then(|entry| entry.get(key));
@@ -71,11 +71,11 @@ fn inline_fields(entry: &Map<String, Json>) -> Result<Map<String, Json>, String>
     Ok(inline.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
-/// `existing` with the entries of `new`, which take the place of those with the same names. The
-/// current context becomes that of `new` when `switch` says so or there is none.
+/// Merges the entries of `new` into `existing`, replacing those with the same names. The current
+/// context is taken from `new` if `switch` is set or none exists.
 ///
 /// # Errors
-/// `existing` is no kubeconfig.
+/// Fails if `existing` is not a kubeconfig.
 pub fn merged(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> {
     let mut result = match existing {
         Json::Null => Map::from_iter([
@@ -83,7 +83,7 @@ pub fn merged(existing: &Json, new: &Json, switch: bool) -> Result<Json, String>
             ("kind".to_owned(), "Config".into()),
         ]),
         Json::Object(map) => map.clone(),
-        _ => return Err("it is no mapping".to_owned()),
+        _ => return Err("it is not a mapping".to_owned()),
     };
     if result.get("kind").and_then(Json::as_str).is_some_and(|kind| kind != "Config") {
         return Err("its `kind` is not `Config`".to_owned());
@@ -93,7 +93,7 @@ pub fn merged(existing: &Json, new: &Json, switch: bool) -> Result<Json, String>
         if own.is_null() {
             *own = Json::Array(Vec::new());
         }
-        let Some(own) = own.as_array_mut() else { return Err(format!("`{list}` is no list")) };
+        let Some(own) = own.as_array_mut() else { return Err(format!("`{list}` is not a list")) };
         for entry in new.get(list).and_then(Json::as_array).into_iter().flatten() {
             match own.iter_mut().find(|known| known.get("name") == entry.get("name")) {
                 Some(known) => known.clone_from(entry),
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(merged["current-context"], "mine");
         assert_eq!(merged["extensions"], json!(["kept"]));
         assert_eq!(super::merged(&mine, &new, true).unwrap()["current-context"], "prod");
-        assert_eq!(super::merged(&merged, &new, false).unwrap(), merged, "again is the same");
+        assert_eq!(super::merged(&merged, &new, false).unwrap(), merged, "merging is idempotent");
     }
 
     #[test]

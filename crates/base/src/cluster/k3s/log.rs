@@ -1,12 +1,12 @@
-//! Picks the lines that matter out of a node's log. Pure.
+//! Extracts the relevant lines from a node's log. Performs no I/O.
 //!
-//! A K3s that crashes is restarted within seconds, and one crash may print thousands of lines of stack
+//! A crashed K3s is restarted within seconds, and one crash may print thousands of lines of stack
 //! traces, so the cause is rarely among the last lines.
 
-/// How many lines of a service's log are searched. One crash of an idle K3s 1.21 printed 35,000.
+/// The number of log lines that are searched. One crash of an idle K3s 1.21 printed 35,000.
 pub const SEARCHED_LINES: u32 = 100_000;
 
-/// How many of the last lines are kept, whatever they say.
+/// The number of final lines that are always kept.
 const TAIL_LINES: usize = 150;
 
 /// The first line of each start (`pkg/cli/server/server.go`, `pkg/cli/agent/agent.go`).
@@ -71,7 +71,7 @@ fn message(line: &str) -> &str {
 fn is_fatal(line: &str) -> bool {
     let text = message(line);
     let beginnings = ["panic: ", "fatal error: ", "Error: ", "error: "];
-    // Newer versions log the cause as an error and shut down in order (`pkg/signals/signals.go`).
+    // Newer versions log the cause as an error and shut down gracefully (`pkg/signals/signals.go`).
     let parts = [
         "level=fatal",
         "level=panic",
@@ -86,7 +86,7 @@ fn is_fatal(line: &str) -> bool {
         || date.is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Returns whether a line is blank or belongs to a stack trace of Go's.
+/// Returns whether a line is blank or part of a Go stack trace.
 fn is_stack_trace(line: &str) -> bool {
     let text = message(line);
     let first_word = text.split(' ').next().unwrap_or_default();
@@ -111,7 +111,7 @@ mod tests {
         lines.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 
-    /// A crash with a long trace, and the next start well under way.
+    /// Returns the log of a crash with a long trace, followed by a start that is well under way.
     fn crash_loop() -> Vec<&'static str> {
         let trace = [
             "goroutine 7 [running]:",
@@ -130,7 +130,7 @@ mod tests {
         assert!(is_store_full(&log));
         let kept = relevant_lines(&log).join("\n");
         assert!(!kept.contains("io.go") && !kept.contains("goroutine") && !kept.contains("pipe"));
-        assert_eq!(failure_message(&kept), Some(PANIC), "the condensed log says the same");
+        assert_eq!(failure_message(&kept), Some(PANIC), "the condensed log gives the same result");
     }
 
     #[test]

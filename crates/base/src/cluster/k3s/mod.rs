@@ -1,7 +1,7 @@
-//! What is peculiar to real K3s: which settings it has, which of them all servers must share, and
-//! why a node could not join.
+//! Logic specific to real K3s: its settings, the settings that all servers must share, and the
+//! diagnosis of failed joins.
 //!
-//! Pure. Facts about K3s are from its sources and documentation of 2026.
+//! Performs no I/O. Facts about K3s come from its sources and documentation as of 2026.
 
 pub mod adopted;
 pub mod diagnose;

@@ -1,33 +1,34 @@
-//! K3s's token: what K3s calls it by where it must not be told, and which ones K3s cannot go over to.
+//! K3s tokens: the short hash that identifies a token without revealing it, and validation of new
+//! tokens for rotation.
 
 use sha2::{Digest, Sha256};
 
 use crate::pki::Token;
 use crate::secret::Secret;
 
-/// How many digits of a token's hash K3s shows.
+/// The number of hash digits that K3s shows.
 const DIGITS: usize = 12;
 
-/// Letters of a bootstrap token's two parts, as in `abcdef.0123456789abcdef`.
+/// The lengths of a bootstrap token's two parts, as in `abcdef.0123456789abcdef`.
 const BOOTSTRAP_PARTS: (usize, usize) = (6, 16);
 
-/// The first twelve digits of the hash of a token's `password`: what stands behind `/bootstrap/` in the
-/// key of K3s's bootstrap data, which is encrypted with it (`pkg/cluster/encrypt.go`, `storageKey`), and
-/// in the annotations of snapshots.
+/// Returns the first twelve hex digits of the hash of a token's `password`. K3s puts them after
+/// `/bootstrap/` in the key of the bootstrap data that the token encrypts
+/// (`pkg/cluster/encrypt.go`, `storageKey`), and in snapshot annotations.
 pub fn short_hash(password: &Secret) -> String {
     let mut hash = hex::encode(Sha256::digest(password.expose().as_bytes()));
     hash.truncate(DIGITS);
     hash
 }
 
-/// Whether K3s can go over to `token`.
+/// Checks that K3s can rotate to `token`.
 ///
 /// # Errors
-/// Why not: it has the form of a bootstrap token, which K3s then takes for one, so that no node joins
-/// any more (k3s-io/k3s#13004); or it admits agents alone.
+/// Fails if the token has the form of a bootstrap token, which K3s misinterprets so that no node
+/// can join (k3s-io/k3s#13004), or if it is an agent-only token.
 pub fn check_new(token: &Token) -> Result<(), &'static str> {
     if token.user == crate::pki::token::AGENT_USER {
-        return Err("it is one for agents alone");
+        return Err("it is a token for agents alone");
     }
     let part = |text: &str, length| {
         let fits = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit();
@@ -35,7 +36,7 @@ pub fn check_new(token: &Token) -> Result<(), &'static str> {
     };
     match token.password.expose().split_once('.') {
         Some((id, secret)) if part(id, BOOTSTRAP_PARTS.0) && part(secret, BOOTSTRAP_PARTS.1) => {
-            Err("it has the form of a bootstrap token, and K3s takes it for one")
+            Err("it has the form of a bootstrap token, and K3s would treat it as one")
         }
         _ => Ok(()),
     }

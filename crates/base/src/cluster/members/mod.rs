@@ -1,4 +1,5 @@
-//! May a node leave the cluster, or be replaced in it? Pure: from a view to a plan or a refusal.
+//! Decides whether a node can safely be removed or replaced. Maps a cluster view to a plan or a
+//! refusal, without I/O.
 
 #[cfg(test)]
 mod tests;
@@ -7,25 +8,27 @@ use super::quorum::{quorum, survives};
 use super::safety::{Rule, SafetyFinding, node_of};
 use super::view::{ClusterView, MemberView};
 
-/// What leaving means for the cluster.
+/// The impact of removing a node from the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leaving {
-    /// It is a server: its member's name. `None` for an agent, and for a server that is a member no more.
+    /// The name of the server's member. `None` for an agent, or for a server that is no longer a
+    /// member.
     pub member: Option<String>,
-    /// Its member answers.
+    /// Whether the member responds.
     pub healthy: bool,
-    /// A node of this name is known to the cluster.
+    /// Whether the cluster has a node of this name.
     pub node: bool,
-    /// How many voters are left.
+    /// The number of voters that remain.
     pub voters_left: usize,
-    /// How many more of them may fail.
+    /// The number of further voter failures that the cluster survives.
     pub survives: usize,
 }
 
-/// What it means that `node` leaves the cluster of `view`.
+/// Computes the impact of removing `node` from the cluster of `view`.
 ///
 /// # Errors
-/// It would cost quorum, or there is none: the arithmetic and what to do instead.
+/// Fails if the removal would lose quorum, or there is no quorum. The finding gives the voter
+/// counts and an alternative.
 pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
     let own: Vec<&MemberView> =
         view.members.iter().filter(|member| node_of(&member.name) == node).collect();
@@ -46,17 +49,19 @@ pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
     if left == 0 {
         let message = format!("{node} is the only server: the cluster would end");
         return Err(SafetyFinding::new(Rule::QuorumLost, message).hint(
-            "`k3sup-rs reset` ends a cluster; to move it to another host, add that as a server, run \
-             `k3sup-rs up`, and then remove this one",
+            "`k3sup-rs reset` removes a cluster; to move it to another host, add that \
+                 host as a server, run `k3sup-rs up`, and then remove this one",
         ));
     }
     if view.leader_id.is_none() {
         let message = format!(
-            "the cluster has no leader: {up} of {} voters beside {node} answer, and nothing can be decided",
+            "the cluster has no leader: {up} of {} voters other than {node} respond, so \
+                 the membership cannot change",
             voters.len()
         );
         return Err(SafetyFinding::new(Rule::QuorumLost, message).hint(
-            "bring a server back (`k3sup-rs up`); when too many are gone for good, `k3sup-rs recover`",
+            "bring a server back (`k3sup-rs up`); if too many are permanently lost, use \
+                 `k3sup-rs recover`",
         ));
     }
     let needed = quorum(left);
@@ -75,8 +80,8 @@ pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
     Ok(leaving)
 }
 
-/// Whether a member on a new host is better added before the old one leaves: while the old one works,
-/// there is never one voter fewer than before.
+/// Returns whether the new host's member should be added before the old one is removed. If the old
+/// one is healthy, this order never reduces the number of voters.
 pub const fn adds_first(leaving: &Leaving) -> bool {
     leaving.member.is_some() && leaving.healthy
 }

@@ -1,4 +1,5 @@
-//! Leaving, for chosen clusters and for all small ones, with every prefix of a replacement.
+//! Tests node removal for selected clusters, for all small clusters, and for every prefix of a
+//! replacement.
 
 use proptest::prelude::*;
 
@@ -49,7 +50,8 @@ fn the_last_server_and_one_without_a_quorum_stay() {
     let lost = leave(&view(&[true, false]), "server2").unwrap_err();
     assert_eq!(
         lost.to_string(),
-        "quorum-lost: the cluster has no leader: 1 of 2 voters beside server2 answer, and nothing can be decided"
+        "quorum-lost: the cluster has no leader: 1 of 2 voters other than server2 \
+             respond, so the membership cannot change"
     );
 }
 
@@ -62,7 +64,7 @@ fn who_does_not_vote_leaves_whenever_it_likes() {
     assert_eq!(leave(&cluster, "stranger").map(|leaving| leaving.node), Ok(false));
 }
 
-/// The steps of a replacement, as the playbook has them.
+/// The steps of a replacement, as in the playbook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Remove,
@@ -71,10 +73,10 @@ enum Step {
     Join,
 }
 
-/// Servers and members while one of them is replaced.
+/// The simulated servers and members during a replacement.
 #[derive(Clone, Debug)]
 struct Sim {
-    /// By server: it runs, it has data, its member's number.
+    /// For each server: whether it is running, whether it has data, and its member ID.
     servers: Vec<(bool, bool, Option<u32>)>,
     next: u32,
 }
@@ -119,8 +121,8 @@ impl Sim {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-    /// A replacement that dies after any step, any number of times, and is run again: a quorum that was
-    /// there stays, and at the end every server is a running member, the replaced one a new one.
+    /// A replacement may be interrupted after any step, any number of times. The quorum is never
+    /// lost, and in the end every server is a running member and the replaced one has a new ID.
     #[test]
     fn a_replacement_run_again_ends_as_if_undisturbed(
         count in prop::sample::select(vec![3_usize, 5]),
@@ -147,7 +149,7 @@ proptest! {
         prop_assert!(sim.servers[at].2 > Some(100));
     }
 
-    /// What is allowed never costs a quorum.
+    /// A permitted removal never loses quorum.
     #[test]
     fn leaving_never_costs_quorum(up in prop::collection::vec(any::<bool>(), 1..8), who in 0_usize..8) {
         let cluster = view(&up);

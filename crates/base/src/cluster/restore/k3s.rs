@@ -1,18 +1,19 @@
-//! Which cluster a K3s server's data is of: the one of before a restore, or the one that it made.
+//! Determines whether a K3s server's data predates a restore or belongs to the restored cluster.
 //!
-//! K3s keeps nothing on disk that tells. The CA is the same, and etcd computes the cluster's number from the
-//! address of the member that founds it. But a member that was reset or joined anew has a new name
-//! (`pkg/etcd/etcd.go`, `setName`), and while it is fenced only the restore itself gives it one. So the
-//! fence lists the names of before.
+//! K3s stores nothing on disk that distinguishes them: the CA is the same, and etcd derives the
+//! cluster ID from the initial member's address. However, a member that was reset or has rejoined
+//! gets a new name (`pkg/etcd/etcd.go`, `setName`), and while it is fenced only the restore can
+//! cause that. The fence therefore lists the previous names.
 
 use crate::cluster::fence::Fence;
 use crate::cluster::view::DiskView;
 
-/// What stands for the cluster of before.
+/// The placeholder ID of the cluster from before the restore.
 const BEFORE: &str = "before";
 
-/// The cluster of the data of `server`: that of before, or the restore that made it. `restored` is what
-/// stayed of the last restore that ended. Without either it is the CA's hash, as everywhere else.
+/// Identifies the cluster that the data of `server` belongs to: the pre-restore cluster, or the
+/// restore that created it. `restored` is the record of the last completed restore. With neither a
+/// fence nor a record, the ID is the CA hash, as elsewhere.
 pub fn cluster_of_k3s(
     server: &str,
     disk: &DiskView,
@@ -23,11 +24,12 @@ pub fn cluster_of_k3s(
         return disk.restore_id.clone().unwrap_or_else(|| disk.cluster_id.clone());
     };
     let name = &disk.member_name;
-    // A store whose member has no name yet is not one that a restore made.
+    // A store whose member has no name yet was not created by a restore.
     if name.is_empty() || known.past.contains(name) {
         return BEFORE.to_owned();
     }
-    // It was reset, or joined the server that was. A reset that did not end is the work of nobody.
+    // The server was reset, or joined the one that was. An unfinished reset counts as the old
+    // cluster.
     let is_first = known.first == server;
     match &disk.restore_id {
         Some(id) => id.clone(),
@@ -67,11 +69,11 @@ mod tests {
         let fence = fence();
         let of = |disk: &DiskView| cluster_of_k3s(server(disk), disk, Some(&fence), None);
         assert_eq!(of(&disk("s2-00000002", None)), BEFORE);
-        assert_eq!(of(&disk("s1-00000001", Some("3-r"))), BEFORE, "an earlier restore made it");
+        assert_eq!(of(&disk("s1-00000001", Some("3-r"))), BEFORE, "created by an earlier restore");
         assert_eq!(of(&disk("", None)), BEFORE);
         assert_eq!(of(&disk("s1-000000aa", Some("7-r"))), "7-r");
         assert_eq!(of(&disk("s2-000000bb", None)), "7-r", "it joined");
-        assert_eq!(of(&disk("s1-000000aa", None)), BEFORE, "a reset that did not end");
+        assert_eq!(of(&disk("s1-000000aa", None)), BEFORE, "an unfinished reset");
         let after_its_host = disk("ip-10-0-0-1-000000aa", None);
         assert_eq!(cluster_of_k3s("s1", &after_its_host, Some(&fence), None), BEFORE);
     }
@@ -82,7 +84,7 @@ mod tests {
         let of = |disk: &DiskView| cluster_of_k3s(server(disk), disk, None, Some(&fence));
         assert_eq!(of(&disk("s2-00000002", None)), BEFORE);
         assert_eq!(of(&disk("s2-000000bb", None)), "7-r");
-        assert_eq!(of(&disk("s1-000000cc", None)), "7-r", "the first was built anew since");
+        assert_eq!(of(&disk("s1-000000cc", None)), "7-r", "the first server has since been reinstalled");
         assert_eq!(cluster_of_k3s("s2", &disk("s2-00000002", None), None, None), "ca");
     }
 }

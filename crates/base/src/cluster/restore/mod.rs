@@ -1,13 +1,14 @@
-//! Restore, recovery and the way back, as steps decided from what is seen on the hosts. Pure.
+//! Plans the steps of a restore, recovery or rollback from the observed state of the hosts.
+//! Performs no I/O.
 //!
-//! There is no state but that of the hosts: whoever was killed looks again and is told what is left.
-//! Three rules make it safe:
+//! All state is on the hosts, so an interrupted run resumes by inspecting them again. Three rules
+//! make this safe:
 //!
-//! - **Nothing is changed before every server that takes part is fenced and stopped**: from then on no
-//!   server can come back with old data, whoever starts it.
-//! - **One server is reset, all others join it with empty hands.** Their data is set aside before any
-//!   server of the new cluster runs.
-//! - **Old data is moved, never removed**, so that the way back stays open.
+//! - **Nothing is changed until every participating server is fenced and stopped**: from then on,
+//!   no server can come back with old data, whoever starts it.
+//! - **One server is reset, and all others join it without data.** Their data is moved aside before
+//!   any server of the new cluster runs.
+//! - **Old data is moved, never deleted**, so that a rollback remains possible.
 
 mod k3s;
 mod steps;
@@ -22,54 +23,54 @@ use super::view::DiskView;
 pub use k3s::cluster_of_k3s;
 pub use steps::{next, together};
 
-/// What was seen of a server.
+/// The observed state of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// Its name.
+    /// The server name.
     pub name: String,
-    /// Whether it could be reached. When not, the rest is empty.
+    /// Whether the server was reachable. If not, the remaining fields are empty.
     pub reachable: bool,
-    /// Its fence.
+    /// The server's fence.
     pub fence: Option<Fence>,
-    /// What its data directory says.
+    /// The state of the data directory.
     pub disk: Option<DiskView>,
-    /// Its service runs.
+    /// Whether the service is running.
     pub running: bool,
-    /// Its node is ready.
+    /// Whether the node is ready.
     pub ready: bool,
-    /// What this restore moved aside is there.
+    /// Whether the data that this restore moved aside exists.
     pub aside: bool,
 }
 
 impl Seen {
-    /// The cluster that its data is of.
+    /// Returns the ID of the cluster that the server's data belongs to.
     pub fn cluster(&self) -> Option<&str> {
         self.disk.as_ref().map(|disk| disk.cluster_id.as_str()).filter(|id| !id.is_empty())
     }
 }
 
-/// How far a log goes. The one that is further, by Raft's rule, has all that a quorum acknowledged to
-/// anybody, if any of those that are left has.
+/// The position of a log's last entry. By Raft's ordering, the most up-to-date remaining log
+/// contains every committed entry, if any remaining log does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// Term of its last entry.
+    /// The term of the last entry.
     pub term: u64,
-    /// Index of its last entry.
+    /// The index of the last entry.
     pub index: u64,
 }
 
-/// What is to be done.
+/// The restore, recovery or rollback to perform.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Intent {
-    /// Its name: see [`Fence::restore_id`].
+    /// The operation's ID; see [`Fence::restore_id`].
     pub id: String,
-    /// What it is.
+    /// The kind of operation.
     pub operation: Operation,
     /// The server that is reset.
     pub first: String,
-    /// The new cluster, when it is there already; for a rollback, the one to be undone.
+    /// The new cluster, if it already exists. For a rollback, the cluster to roll back.
     pub cluster: Option<String>,
-    /// The servers that take part, in the inventory's order.
+    /// The participating servers, in inventory order.
     pub servers: Vec<String>,
 }
 
@@ -77,33 +78,33 @@ pub struct Intent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "step", content = "server")]
 pub enum Step {
-    /// Close its fence.
+    /// Close the server's fence.
     Fence(String),
-    /// Stop its node.
+    /// Stop the server's node.
     Stop(String),
-    /// Make it the only member of a new cluster; its old data is kept aside.
+    /// Make the server the only member of a new cluster, keeping a backup of its old data.
     Reset(String),
-    /// Move its old data aside.
+    /// Move the server's old data aside.
     SetAside(String),
-    /// Move aside what the restore made, and what it had set aside back.
+    /// Move the restored data aside, and put the previous data back.
     BringBack(String),
-    /// Open its fence: the node may start.
+    /// Open the server's fence so that the node may start.
     Open(String),
-    /// Start its node and wait until it is ready.
+    /// Start the server's node and wait until it is ready.
     Start(String),
-    /// Bring up all that is not up: servers join one after another, agents find them.
+    /// Start all remaining nodes: servers join one at a time, then agents reconnect.
     Join,
-    /// Take its fence away.
+    /// Remove the server's fence.
     Finish(String),
 }
 
 impl Step {
-    /// Whether it can be done before anything stops.
+    /// Returns whether the step can run before anything is stopped.
     pub fn is_harmless(&self) -> bool {
         matches!(self, Self::Fence(_))
     }
 
-    /// The server that it is about; `None`: all of them.
+    /// Returns the server that the step applies to, or `None` for all servers.
     pub fn host(&self) -> Option<&str> {
         match self {
             Self::Fence(server)
@@ -118,11 +119,11 @@ impl Step {
         }
     }
 
-    /// In words.
+    /// Describes the step for the user.
     pub fn words(&self, intent: &Intent) -> String {
         match self {
             Self::Fence(server) => {
-                format!("{server}: fence it, so that it cannot come back by itself")
+                format!("{server}: fence it, so that it cannot restart on its own")
             }
             Self::Stop(server) => format!("{server}: stop the node"),
             Self::Reset(server) if intent.operation == Operation::Recover => {
@@ -134,35 +135,35 @@ impl Step {
                 )
             }
             Self::SetAside(server) => format!("{server}: move the old data aside (kept)"),
-            Self::BringBack(server) => format!("{server}: bring the old data back"),
+            Self::BringBack(server) => format!("{server}: put the old data back"),
             Self::Open(server) => format!("{server}: open the fence"),
             Self::Start(server) => format!("{server}: start the node, wait until it is ready"),
             Self::Join => {
-                "all: bring up what is not up, servers one after another, then agents".to_owned()
+                "all: start the remaining nodes, servers one at a time, then agents".to_owned()
             }
-            Self::Finish(server) => format!("{server}: take the fence away"),
+            Self::Finish(server) => format!("{server}: remove the fence"),
         }
     }
 }
 
-/// Why it cannot go on.
+/// The reason that the operation cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
-    /// A server that takes part cannot be reached.
+    /// A participating server is unreachable.
     #[error("{} cannot be reached", .0.join(", "))]
     Unreachable(Vec<String>),
-    /// A server has the fence of another restore.
+    /// A server is fenced by another restore.
     #[error("{server} is fenced by another run ({id})")]
     OtherFence {
-        /// Which server.
+        /// The fenced server.
         server: String,
-        /// Whose fence.
+        /// The ID of the other restore.
         id: String,
     },
 }
 
-/// What a run that died, or a server that came back late, left to be done. `now` names it when it has
-/// no name yet.
+/// Returns the work left by an interrupted run or by a server that came back after the restore.
+/// `now` is used to build an ID if the operation has none yet.
 pub fn unfinished(seen: &[Seen], now: &str) -> Option<Intent> {
     let own = |fence: &&Fence| fence.operation != Operation::Superseded;
     let fences = seen.iter().filter_map(|host| host.fence.as_ref());
@@ -182,7 +183,7 @@ pub fn unfinished(seen: &[Seen], now: &str) -> Option<Intent> {
     late(seen, now)
 }
 
-/// Servers whose data is of a cluster that the others' took the place of.
+/// Plans the rejoin of servers whose data belongs to a superseded cluster.
 fn late(seen: &[Seen], now: &str) -> Option<Intent> {
     let old: Vec<&str> = seen
         .iter()
@@ -209,13 +210,13 @@ fn late(seen: &[Seen], now: &str) -> Option<Intent> {
     })
 }
 
-/// The way back from what a restore did, or began to do.
+/// Returns the rollback of a complete or partial restore.
 pub fn undo(intent: Intent, seen: &[Seen]) -> Intent {
     let cluster = intent.cluster.or_else(|| steps::made(&intent.id, &intent.first, seen));
     Intent { operation: Operation::Rollback, cluster, ..intent }
 }
 
-/// The fence that belongs to an intent.
+/// Builds the fence for an intent.
 pub fn fence_of(intent: &Intent, stage: Stage, before: &Fence) -> Fence {
     let cluster =
         if intent.operation == Operation::Rollback { intent.cluster.clone() } else { None };

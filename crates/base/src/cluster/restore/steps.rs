@@ -1,14 +1,15 @@
-//! Which steps are left.
+//! Computes the remaining steps of a restore, recovery or rollback.
 
 use std::mem::discriminant;
 
 use super::{Halt, Intent, Seen, Step};
 use crate::cluster::fence::{Fence, Operation};
 
-/// All steps that are left, in order, as far as is seen now. None: it is done.
+/// Returns all remaining steps in order, based on the current observations. An empty list means
+/// that the operation is complete.
 ///
 /// # Errors
-/// A server that takes part cannot be reached, or belongs to another run.
+/// Fails if a participating server is unreachable or fenced by another run.
 pub fn next(intent: &Intent, seen: &[Seen]) -> Result<Vec<Step>, Halt> {
     let hosts: Vec<&Seen> = intent
         .servers
@@ -35,13 +36,14 @@ pub fn next(intent: &Intent, seen: &[Seen]) -> Result<Vec<Step>, Halt> {
     })
 }
 
-/// The steps that are done at once: the first, and those of its kind that follow it. Each is on a server of its
-/// own and needs none of the others, so a run may end after any part of them.
+/// Returns the steps that run concurrently: the first, and the following ones of the same kind.
+/// Each affects a different server and is independent of the others, so a run may be interrupted
+/// after any subset.
 pub fn together(steps: &[Step]) -> &[Step] {
     steps.chunk_by(|one, next| discriminant(one) == discriminant(next)).next().unwrap_or_default()
 }
 
-/// The cluster that this restore made, if it is there.
+/// Returns the cluster that this restore created, if it exists.
 pub(super) fn made(id: &str, first: &str, seen: &[Seen]) -> Option<String> {
     let disk = seen.iter().find(|host| host.name == first)?.disk.as_ref()?;
     (disk.restore_id.as_deref() == Some(id)).then(|| disk.cluster_id.clone())
@@ -59,8 +61,8 @@ fn is_open(intent: &Intent, host: &Seen) -> bool {
     host.fence.as_ref().is_some_and(|fence| is_ours(intent, fence) && fence.is_open())
 }
 
-/// Whether all still has to be brought up once, although everything may run already: what was started
-/// by hand meanwhile runs under the settings of the reset.
+/// Returns whether the join step still has to run, even if all nodes are running: a node that was
+/// started manually in the meantime still has the settings of the reset.
 fn is_unjoined(intent: &Intent, hosts: &[&Seen]) -> bool {
     let first = hosts.iter().find(|host| host.name == intent.first);
     let fence = first.and_then(|first| first.fence.as_ref());
@@ -70,7 +72,8 @@ fn is_unjoined(intent: &Intent, hosts: &[&Seen]) -> bool {
 fn forth(intent: &Intent, hosts: &[&Seen], seen: &[Seen]) -> Vec<Step> {
     let target = intent.cluster.clone().or_else(|| made(&intent.id, &intent.first, seen));
     let is_home = |host: &Seen| target.is_some() && host.cluster() == target.as_deref();
-    // What has data of another cluster, or does not have the new one's yet, must not run.
+    // A server must not run if it has another cluster's data, or if the new cluster does not exist
+    // yet.
     let foreign = |host: &&&Seen| match &target {
         None => true,
         Some(_) => !is_home(host) && host.cluster().is_some(),
@@ -123,7 +126,7 @@ fn back(intent: &Intent, hosts: &[&Seen]) -> Vec<Step> {
             steps.push(Step::Open(host.name.clone()));
         }
     }
-    // Hosts that were empty before are empty again: nothing is to be brought up there.
+    // Hosts that were empty before are empty again, so there is nothing to start on them.
     let has_data = |host: &&Seen| host.aside || host.cluster().is_some() && !undone(&host);
     let all_up = !any && hosts.iter().all(|host| host.running && host.ready);
     if hosts.iter().any(has_data) && (!all_up || is_unjoined(intent, hosts)) {
@@ -133,11 +136,11 @@ fn back(intent: &Intent, hosts: &[&Seen]) -> Vec<Step> {
     steps
 }
 
-/// Every one of `hosts` fenced, and then every one stopped.
+/// Returns the steps that fence all `hosts` and then stop all of them.
 fn barrier<'a>(intent: &Intent, hosts: impl Iterator<Item = &'a Seen> + Clone) -> Vec<Step> {
     let open = hosts.clone().filter(|host| !is_closed(intent, host));
     let mut steps: Vec<Step> = open.map(|host| Step::Fence(host.name.clone())).collect();
-    // A node that runs behind a closed fence was not stopped yet.
+    // A node that is running behind a closed fence has not been stopped yet.
     steps.extend(hosts.filter(|host| host.running).map(|host| Step::Stop(host.name.clone())));
     steps
 }

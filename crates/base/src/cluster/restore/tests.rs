@@ -1,5 +1,5 @@
-//! A model of hosts that carries out steps, is cut off after any of them, reboots at will, and must
-//! always end well.
+//! Tests against a model of hosts that executes steps, is interrupted after any of them and reboots
+//! arbitrarily. Every run must converge.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ struct Server {
     data: Option<DiskView>,
     aside: Vec<DiskView>,
     running: bool,
-    /// Its configuration says that it founds a cluster.
+    /// Whether the server's configuration initializes a cluster.
     founds: bool,
 }
 
@@ -28,7 +28,8 @@ struct World {
 }
 
 impl World {
-    /// `data` says who has data, `running` whose node runs.
+    /// Creates a model in which `data` marks the servers with data and `running` those whose node
+    /// runs.
     fn new(data: &[bool], running: &[bool]) -> Self {
         let server = |number: usize, has: bool, runs: bool| {
             let disk = DiskView { cluster_id: OLD.into(), ..DiskView::default() };
@@ -56,7 +57,7 @@ impl World {
         self.servers.get_mut(name).unwrap()
     }
 
-    /// Somebody starts everything, as a reboot does. Who has no data joins whom it finds.
+    /// Starts the server's node, as a reboot does. A server without data joins any running server.
     fn reboot(&mut self, name: &str) {
         let found = self.servers.values().find(|server| server.running && server.data.is_some());
         let found = found.and_then(|server| server.data.clone());
@@ -88,7 +89,7 @@ impl World {
             }
             Step::SetAside(name) => {
                 let server = self.server(name);
-                assert!(!server.running, "its node runs");
+                assert!(!server.running, "the node is still running");
                 let old = server.data.take();
                 server.aside.extend(old);
             }
@@ -118,7 +119,7 @@ impl World {
         assert!(self.servers.values().all(held), "{self:?}");
     }
 
-    /// `up`: data decides, who has none joins.
+    /// Simulates `up`: servers with data start, and the others join them.
     fn join(&mut self) {
         let data: Vec<DiskView> = self.servers.values().filter_map(|s| s.data.clone()).collect();
         let cluster = data.first().expect("some server has data").cluster_id.clone();
@@ -132,7 +133,7 @@ impl World {
         }
     }
 
-    /// Never two clusters at a time, and never less than all old data.
+    /// Asserts that two clusters never serve at once, and that no old data is lost.
     fn check(&self, before: &Self) {
         let mut running: BTreeMap<&str, usize> = BTreeMap::new();
         for server in self.servers.values().filter(|server| server.running) {
@@ -154,24 +155,24 @@ impl World {
     }
 }
 
-/// A run that is cut off.
+/// An interrupted run.
 #[derive(Clone, Debug)]
 struct Cut {
-    /// How many steps it does.
+    /// The number of steps that run before the interruption.
     steps: usize,
-    /// Of steps that are done together, those with the lower number here end first.
+    /// The completion order of concurrent steps: lower numbers finish first.
     order: Vec<u8>,
-    /// Which servers are rebooted after it.
+    /// The servers that reboot after the interruption.
     reboots: Vec<bool>,
 }
 
 impl Cut {
-    /// A run that gets to its end.
+    /// Returns a run that is not interrupted.
     fn none() -> Self {
         Self { steps: 200, order: vec![0; 5], reboots: Vec::new() }
     }
 
-    /// Does its steps, and `after` each.
+    /// Executes the steps, calling `after` after each one.
     fn run(&self, world: &mut World, intent: &Intent, after: impl Fn(&World)) {
         let mut left = self.steps;
         while left > 0 {
@@ -191,10 +192,10 @@ impl Cut {
     }
 }
 
-/// Carries out what is left, with these cuts, until it ends.
+/// Runs the operation to completion, with these interruptions.
 fn drive(world: &mut World, before: &World, first: &Intent, cuts: &[Cut]) {
     for cut in cuts.iter().chain([&Cut::none()]) {
-        // Who comes after a crash knows only what the hosts say, or asks anew.
+        // A run after a crash resumes from the hosts' state, or else repeats the request.
         let mut intent = unfinished(&world.see(), "9").unwrap_or_else(|| first.clone());
         if first.operation == Operation::Rollback {
             intent = undo(intent, &world.see());
@@ -246,7 +247,7 @@ proptest! {
         let mut world = before.clone();
         let intent = intent(Operation::Restore, data.len(), first % data.len());
         drive(&mut world, &before, &intent, &cuts);
-        // A run that had ended before the last cut is asked for again under its own name: done.
+        // Repeating a completed operation under the same ID does nothing.
         prop_assert_eq!(next(&intent, &world.see()), Ok(Vec::new()));
         prop_assert!(world.servers.values().all(|server| server.running && server.fence.is_none()));
         let ids: Vec<_> = world.servers.values().filter_map(|s| s.data.clone()).map(|d| d.cluster_id).collect();
@@ -266,7 +267,7 @@ proptest! {
         let forth = intent(Operation::Restore, data.len(), 0);
         done.run(&mut world, &forth, |_| {});
         let back = undo(forth, &world.see());
-        // What says that it is the way back must be on the hosts before the first thing is undone.
+        // The rollback marker must be on the hosts before anything is undone.
         drive(&mut world, &before, &back, &cuts);
         prop_assert_eq!(next(&back, &world.see()), Ok(Vec::new()));
         let empty = !before.servers.values().any(|server| server.data.is_some());

@@ -1,6 +1,7 @@
-//! One server at a time: in which order, and what must hold before one stops and after it is back.
+//! Rolling changes: the order of the servers, and the conditions before each one stops and after it
+//! returns.
 //!
-//! Pure: from a view of the cluster to an order, a reason to wait, or a refusal.
+//! Maps a cluster view to an order, a reason to wait or a refusal, without I/O.
 
 pub mod skew;
 #[cfg(test)]
@@ -11,12 +12,12 @@ use super::quorum::quorum;
 use super::safety::{Rule, SafetyFinding, node_of};
 use super::view::{ClusterView, MemberView};
 
-/// How many log entries a member may be behind the leader and still count as caught up: while clients
-/// write, a follower is always a little behind.
+/// The maximum lag, in log entries, at which a member counts as caught up. While clients write, a
+/// follower is always slightly behind.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// Orders servers for a change of one after another: those that do not answer first (they cost
-/// nothing, and may come back by it), then followers, the leader last. Stable within a kind.
+/// Orders servers for a rolling change: unresponsive ones first (stopping them costs nothing, and
+/// the change may revive them), then followers, then the leader. The sort is stable.
 pub fn order(view: Option<&ClusterView>, servers: &mut [String]) {
     let key = |server: &String| {
         let member = view.and_then(|view| member_of(view, server));
@@ -26,16 +27,17 @@ pub fn order(view: Option<&ClusterView>, servers: &mut [String]) {
     servers.sort_by_cached_key(key);
 }
 
-/// Whether each of `servers` can be stopped in its turn, as far as that can be known before the
-/// first: those of them that are down count as back, for their turn comes first.
+/// Checks in advance that each of `servers` can be stopped in turn. Those that are down count as
+/// recovered, because they are handled first.
 ///
 /// # Errors
-/// It cannot, with the arithmetic and what to do instead.
+/// Fails if a stop would lose quorum. The finding gives the voter counts and an alternative.
 pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), SafetyFinding> {
     let Some(view) = view.filter(|view| !view.members.is_empty()) else { return Ok(()) };
     if view.leader_id.is_none() {
         let message = "the cluster has no leader that a quorum follows";
-        let hint = "`k3sup-rs up` starts what is down; `k3sup-rs status` shows which are missing";
+        let hint = "`k3sup-rs up` starts the servers that are down; `k3sup-rs status` shows which \
+             are missing";
         return Err(SafetyFinding::new(Rule::QuorumLost, message).hint(hint));
     }
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
@@ -61,11 +63,11 @@ pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), Sa
     ))
 }
 
-/// The gate before the server `node` stops: a leader, no learner, and enough of the other voters up and
-/// caught up. `view` is the node's own; one that does not answer is missed by nobody.
+/// Checks that the server `node` may stop: there is a leader, no learner, and enough other voters
+/// are up and caught up. `view` is the node's own; an unresponsive node may always stop.
 ///
 /// # Errors
-/// What to wait for.
+/// Returns the unmet condition.
 pub fn spare(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let Some(view) = view.filter(|view| !view.members.is_empty()) else { return Ok(()) };
     settled(view)?;
@@ -87,15 +89,15 @@ pub fn spare(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     ))
 }
 
-/// The gate after the server `node` is back: it votes, answers, is ready and has caught up, and there is
-/// a leader and no learner.
+/// Checks that the server `node` has recovered: it votes, responds, is ready and has caught up, and
+/// there is a leader and no learner.
 ///
 /// # Errors
-/// What to wait for.
+/// Returns the unmet condition.
 pub fn caught_up(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let view = view.ok_or("the node does not answer")?;
     if !view.ready {
-        let reason = view.not_ready_reason.as_deref().unwrap_or("it gives no reason");
+        let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
         return Err(format!("{node} is not ready: {reason}"));
     }
     if view.members.is_empty() {
@@ -109,14 +111,14 @@ pub fn caught_up(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     }
 }
 
-/// Whether `node` is a server of K3s's that is no member of the store, by its roles.
+/// Returns whether the roles of `node` mark it as a K3s server that is not a store member.
 fn runs_api_alone(view: &ClusterView, node: &str) -> bool {
     let own = view.nodes.iter().find(|seen| seen.name == node);
     let has = |role: &str| own.is_some_and(|own| own.roles.iter().any(|own| own == role));
     has("control-plane") && !has("etcd")
 }
 
-/// The members' one that leads, if it is that of `node`: another voter can lead in its place.
+/// Returns whether `node` is the leader and another healthy voter can take over.
 pub fn hands_over(view: Option<&ClusterView>, node: &str) -> bool {
     let Some(view) = view else { return false };
     let others = view
@@ -126,7 +128,7 @@ pub fn hands_over(view: Option<&ClusterView>, node: &str) -> bool {
     others && member_of(view, node).is_some_and(|member| leads(view, member))
 }
 
-/// A leader, and nobody who only learns.
+/// Checks that there is a leader and no learner.
 fn settled(view: &ClusterView) -> Result<(), String> {
     if view.leader_id.is_none() {
         return Err("the cluster has no leader".to_owned());
@@ -140,7 +142,7 @@ fn settled(view: &ClusterView) -> Result<(), String> {
     }
 }
 
-/// What is missing of a voter.
+/// Checks that a voter is healthy and caught up.
 fn complaint(member: &MemberView) -> Result<(), String> {
     let name = node_of(&member.name);
     match member.lag {
@@ -150,8 +152,8 @@ fn complaint(member: &MemberView) -> Result<(), String> {
     }
 }
 
-/// How many of the others must be there while one of `voters` is away. Of two, one cannot be a quorum:
-/// the other has to be there when the first comes back.
+/// Returns how many other voters must be up while one of `voters` is stopped. With two voters, one
+/// cannot form a quorum, but it must be up when the other returns.
 fn needed_without_one(voters: usize) -> usize {
     if voters == 2 { 1 } else { quorum(voters) }
 }

@@ -1,38 +1,38 @@
-//! Which version may follow which: the one gate before each way to another version.
+//! Decides which version may follow which. Every path to another version goes through this check.
 //!
-//! Kubernetes' version skew policy, and what etcd takes over from an older one.
+//! The rules are the Kubernetes version skew policy and etcd's supported upgrade paths.
 
 pub use super::version::{Version, is_newer};
 use crate::cluster::safety::{Rule, SafetyFinding};
 
-/// So many minors may a kubelet be older than the API servers.
+/// The maximum number of minor versions that a kubelet may be behind the API servers.
 const KUBELET_MINORS: i64 = 3;
 
-/// What keeps the cluster's data, as far as versions matter.
+/// The kind of datastore, as far as it affects version rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {
-    /// That of this program's own nodes.
+    /// The store of the built-in node.
     Own,
-    /// The etcd in K3s.
+    /// The embedded etcd of K3s.
     Etcd,
-    /// K3s's, and not in its etcd: SQLite, or an external datastore.
+    /// K3s with SQLite or an external datastore.
     Other,
 }
 
-/// A node and the version it is to get.
+/// A node with its current and target versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeVersion {
-    /// Its name.
+    /// The node name.
     pub node: String,
-    /// It is a server, else an agent.
+    /// Whether the node is a server rather than an agent.
     pub is_server: bool,
-    /// What it runs; `None` for a new one.
+    /// The current version; `None` for a new node.
     pub now: Option<String>,
-    /// What it will run; `None` when that is not known.
+    /// The target version; `None` if it is unknown.
     pub to: Option<String>,
 }
 
-/// The same, read.
+/// A `NodeVersion` with its versions parsed.
 struct Step<'a> {
     said: &'a NodeVersion,
     now: Option<Version>,
@@ -44,17 +44,19 @@ impl Step<'_> {
         self.to.is_some() && self.to != self.now
     }
 
-    /// What it runs when all is done.
+    /// Returns the version that the node runs after the change.
     fn then(&self) -> Option<Version> {
         self.to.or(self.now)
     }
 }
 
-/// Whether the nodes of a cluster may go where they are to go, servers first and one after another. `nodes` are all
-/// that are known, also those that stay as they are. Versions that cannot be read are not judged.
+/// Checks that the nodes may move to their target versions, servers first and one at a time.
+/// `nodes` lists all known nodes, including those that do not change. Unparsable versions are
+/// ignored.
 ///
 /// # Errors
-/// They may not: who, from what to what, why, and where to go first.
+/// Fails if a change is not allowed. The finding names the nodes, the versions, the reason and the
+/// intermediate version to use.
 pub fn judge(store: Store, nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
     let read = |text: &Option<String>| text.as_deref().and_then(Version::parse);
     let steps: Vec<Step<'_>> =
@@ -73,7 +75,8 @@ pub fn judge(store: Store, nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
     gate.left_behind()
 }
 
-/// Why data that the K3s `from` had in its etcd is not for the K3s `to`; `None` when nothing is known against it.
+/// Returns the reason that K3s `to` cannot use the etcd data of K3s `from`, or `None` if there is
+/// no known incompatibility.
 pub fn store_refusal(from: &str, to: &str) -> Option<String> {
     let (has, wants) = (Version::parse(from)?.etcd(), Version::parse(to)?.etcd());
     (wants.minor < has.minor).then(|| {
@@ -84,12 +87,12 @@ pub fn store_refusal(from: &str, to: &str) -> Option<String> {
     })
 }
 
-/// Why the K3s `to` must not go on with data that was the K3s `from`'s: it is older. `None` when nothing is known
-/// against it.
+/// Returns the reason that K3s `to` is too old to take over the data of K3s `from`, or `None` if
+/// there is no known incompatibility.
 pub fn takeover_refusal(from: &str, to: &str) -> Option<String> {
     let is_older = Version::parse(to)?.line() < Version::parse(from)?.line();
     store_refusal(from, to)
-        .or_else(|| is_older.then(|| format!("{to} is older, and need not read it")))
+        .or_else(|| is_older.then(|| format!("{to} is older and may be unable to read it")))
 }
 
 struct Gate<'a> {
@@ -102,11 +105,12 @@ impl Gate<'_> {
         self.steps.iter().filter(|step| step.said.is_server)
     }
 
-    /// Never an older minor, and never an older etcd.
+    /// Refuses a downgrade to an older minor version or an older etcd.
     fn back(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
         let is_server = step.said.is_server;
         let oldest = || self.servers().filter_map(|server| server.now).min();
-        // A new server is no older than the oldest there is; what an agent may be is asked below.
+        // A new server must not be older than the oldest existing one. Agents are checked
+        // separately.
         let Some(now) = step.now.or_else(|| oldest().filter(|_| is_server)) else { return Ok(()) };
         let is_older = |from: Version| {
             let has_etcd = self.store == Store::Etcd && is_server;
@@ -127,11 +131,12 @@ impl Gate<'_> {
             Store::Own => "",
             _ => "name the version that runs, or a newer one (`k3s_version`); ",
         };
-        Err(finding(format!("{who}, and {to} is older: there is no way back{why}"))
-            .hint(format!("{stay}to go back, restore a snapshot that the older version took")))
+        Err(finding(format!("{who}, and {to} is older: downgrades are not supported{why}"))
+            .hint(format!("{stay}to downgrade, restore a snapshot that the older version took")))
     }
 
-    /// API servers are at most one minor apart, also while one after another changes.
+    /// Checks that API servers stay within one minor version of each other, even during the rolling
+    /// change.
     fn far(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
         let is_far = |from: Version| from.minors_to(to).is_none_or(|minors| minors > 1);
         let behind =
@@ -143,7 +148,8 @@ impl Gate<'_> {
         Err(finding(message).hint(self.next(lowest)))
     }
 
-    /// The next etcd takes over only from the last ones before it, on all servers.
+    /// Checks that all servers run an etcd patch release from which the next minor version can
+    /// safely upgrade.
     fn etcd(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
         if self.store != Store::Etcd {
             return Ok(());
@@ -157,8 +163,8 @@ impl Gate<'_> {
         let Some(lowest) = early else { return Ok(()) };
         let who = self.running(|other| other.said.is_server && other.now.is_some_and(is_early));
         let message = format!(
-            "{who}, and {} has etcd 3.{}, which does not take over safely from their etcd 3.{}: members that were \
-             removed may come back, and cost the quorum",
+            "{who}, and {} has etcd 3.{}, which cannot safely upgrade from their etcd \
+                 3.{}: removed members may reappear and break the quorum",
             step.said.to.as_deref().unwrap_or_default(),
             to.etcd().minor,
             lowest.etcd().minor,
@@ -166,7 +172,7 @@ impl Gate<'_> {
         Err(finding(message).hint(self.next(lowest)))
     }
 
-    /// Agents are never newer than servers.
+    /// Checks that an agent is not newer than the servers.
     fn agent(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
         let is_newer =
             |server: &Step<'_>| server.then().is_some_and(|then| then.line() < to.line());
@@ -174,13 +180,13 @@ impl Gate<'_> {
         let has = server.said.to.as_ref().or(server.said.now.as_ref()).map_or("", String::as_str);
         let (agent, to) = (&step.said.node, step.said.to.as_deref().unwrap_or_default());
         let message = format!(
-            "{agent} would get {to}, and {} has {has}: agents are never newer",
+            "{agent} would get {to}, and {} has {has}: agents must not be newer than servers",
             server.said.node
         );
         Err(finding(message).hint(format!("upgrade the servers first, or give {agent} {has}")))
     }
 
-    /// Servers do not leave kubelets too far behind.
+    /// Checks that no kubelet ends up too far behind the servers.
     fn left_behind(&self) -> Result<(), SafetyFinding> {
         if self.store == Store::Own {
             return Ok(());
@@ -203,7 +209,8 @@ impl Gate<'_> {
         Err(finding(message).hint(format!("upgrade the agents first: `--limit agents --to {now}`")))
     }
 
-    /// "server1, server2 run v1.30.4+k3s1; server3 runs v1.31.0+k3s1".
+    /// Formats the current versions, as in "server1, server2 run v1.30.4+k3s1; server3 runs
+    /// v1.31.0+k3s1".
     fn running(&self, which: impl Fn(&Step<'_>) -> bool) -> String {
         let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
         for step in self.steps.iter().filter(|step| which(step)) {
@@ -220,17 +227,18 @@ impl Gate<'_> {
         words.collect::<Vec<_>>().join("; ")
     }
 
-    /// Where to go first from `now`.
+    /// Returns a hint that names the intermediate version to upgrade to from `now`.
     fn next(&self, now: Version) -> String {
         let (major, minor) = now.line();
         match (self.store, now.bridge()) {
             (Store::Own, _) => format!("upgrade to {major}.{} first, then to the next", minor + 1),
             (Store::Etcd, Some(bridge)) => {
-                format!("go to {bridge} first: `k3sup-rs upgrade --to {bridge}`, then on")
+                format!("upgrade to {bridge} first: `k3sup-rs upgrade --to {bridge}`, then continue")
             }
             _ => {
                 let next = format!("v{major}.{}", minor + 1);
-                format!("go to the newest {next} first: `k3sup-rs upgrade --to {next}`, then on")
+                format!("upgrade to the newest {next} first: `k3sup-rs upgrade --to {next}`, then \
+                     continue")
             }
         }
     }
@@ -253,7 +261,7 @@ mod tests {
         NodeVersion { is_server: false, ..server(node, now, to) }
     }
 
-    /// What is said against it, and where to go.
+    /// Returns the message and the hint of the refusal.
     fn refused(store: Store, nodes: &[NodeVersion]) -> (String, String) {
         let finding = judge(store, nodes).unwrap_err();
         (finding.message, finding.hint.unwrap())
@@ -267,12 +275,12 @@ mod tests {
             ("v1.35.6+k3s1", "v1.36.3+k3s1", ok),
             ("v1.34.1+k3s1", "v1.35.6+k3s1", ok),
             ("v1.32.5+k3s1", "v1.33.7+k3s3", ok),
-            // A patch may go back while etcd stays.
+            // A patch downgrade is allowed if the etcd minor version stays the same.
             ("v1.33.6+k3s1", "v1.33.5+k3s1", ok),
             ("v1.33.13+k3s1", "v1.33.11+k3s1", ok),
             ("v1.33.11+k3s1", "v1.33.10+k3s1", "restore a snapshot"),
             ("v1.34.1+k3s1", "v1.33.10+k3s1", "restore a snapshot"),
-            // etcd 3.6 takes over from 3.5.26 on, 3.7 from 3.6.11 on.
+            // etcd 3.6 can upgrade from 3.5.26 or later, and 3.7 from 3.6.11 or later.
             ("v1.32.11+k3s1", "v1.33.11+k3s1", "v1.33.7+k3s3"),
             ("v1.32.11+k3s3", "v1.33.11+k3s1", ok),
             ("v1.33.7+k3s1", "v1.34.9+k3s1", "v1.33.7+k3s3"),
@@ -306,28 +314,30 @@ mod tests {
         let (why, next) = refused(Store::Etcd, &nodes);
         assert_eq!(
             why,
-            "server1, server2 run v1.33.5+k3s1, and v1.34.9+k3s1 has etcd 3.6, which does not take over safely from \
-             their etcd 3.5: members that were removed may come back, and cost the quorum"
+            "server1, server2 run v1.33.5+k3s1, and v1.34.9+k3s1 has etcd 3.6, which \
+                 cannot safely upgrade from their etcd 3.5: removed members may reappear and \
+                 break the quorum"
         );
-        assert_eq!(next, "go to v1.33.7+k3s3 first: `k3sup-rs upgrade --to v1.33.7+k3s3`, then on");
+        assert_eq!(next, "upgrade to v1.33.7+k3s3 first: `k3sup-rs upgrade --to v1.33.7+k3s3`, then continue");
         assert_eq!(judge(Store::Other, &nodes), Ok(()), "an external datastore has no such etcd");
         let (why, _) = refused(Store::Etcd, &[server("server1", "v1.33.11+k3s1", "v1.33.10+k3s1")]);
         assert_eq!(
             why,
-            "server1 runs v1.33.11+k3s1, and v1.33.10+k3s1 is older: there is no way back (v1.33.11+k3s1 has etcd \
-             3.6, and etcd 3.5 in v1.33.10+k3s1 does not start on its data)"
+            "server1 runs v1.33.11+k3s1, and v1.33.10+k3s1 is older: downgrades are not \
+                 supported (v1.33.11+k3s1 has etcd 3.6, and etcd 3.5 in v1.33.10+k3s1 does not \
+                 start on its data)"
         );
     }
 
     #[test]
     fn who_stays_behind_counts_too() {
-        // Only the first of two is to go, and the other has the old etcd.
+        // Only the first server is upgraded, and the other has the old etcd.
         let one = [
             server("server1", "v1.33.7+k3s3", "v1.34.9+k3s1"),
             server("server2", "v1.33.5+k3s1", ""),
         ];
         assert!(refused(Store::Etcd, &one).0.starts_with("server2 runs v1.33.5+k3s1, and"));
-        // While a change is half done, the rest may follow.
+        // A half-finished upgrade can be completed.
         let half = [
             server("server1", "v1.36.3+k3s1", ""),
             server("server2", "v1.35.6+k3s1", "v1.36.3+k3s1"),
@@ -346,7 +356,8 @@ mod tests {
         let (why, next) = refused(Store::Etcd, &with(agent("agent1", "", "v1.35.6+k3s1")));
         assert_eq!(
             why,
-            "agent1 would get v1.35.6+k3s1, and server1 has v1.34.9+k3s1: agents are never newer"
+            "agent1 would get v1.35.6+k3s1, and server1 has v1.34.9+k3s1: agents must not \
+                 be newer than servers"
         );
         assert_eq!(next, "upgrade the servers first, or give agent1 v1.34.9+k3s1");
     }
@@ -363,7 +374,7 @@ mod tests {
         assert_eq!(
             judge(Store::Etcd, &with("v1.32.5+k3s1", "v1.36.3+k3s1")),
             Ok(()),
-            "it comes along"
+            "the agent is upgraded too"
         );
         let (why, next) = refused(Store::Etcd, &with("v1.32.5+k3s1", ""));
         assert!(
@@ -376,7 +387,7 @@ mod tests {
     #[test]
     fn this_programs_own_nodes_go_one_minor_at_a_time() {
         let own = |now: &str, to: &str| judge(Store::Own, &[server("server1", now, to)]);
-        assert_eq!(own("0.1.3", "0.1.1"), Ok(()), "a patch may go back");
+        assert_eq!(own("0.1.3", "0.1.1"), Ok(()), "a patch downgrade is allowed");
         assert_eq!(own("0.1.3", "0.2.0"), Ok(()));
         let far = own("0.1.3", "0.3.0").unwrap_err();
         assert_eq!(far.hint.as_deref(), Some("upgrade to 0.2 first, then to the next"));
@@ -388,7 +399,7 @@ mod tests {
         assert_eq!(takeover_refusal("v1.33.5+k3s1", "v1.36.3+k3s1"), None);
         assert_eq!(takeover_refusal("v1.33.6+k3s1", "v1.33.5+k3s1"), None);
         let older = takeover_refusal("v1.36.3+k3s1", "v1.35.6+k3s1").unwrap();
-        assert_eq!(older, "v1.35.6+k3s1 is older, and need not read it");
+        assert_eq!(older, "v1.35.6+k3s1 is older and may be unable to read it");
         assert!(takeover_refusal("v1.33.11+k3s1", "v1.33.10+k3s1").unwrap().contains("etcd 3.5"));
         assert_eq!(store_refusal("v1.33.11+k3s1", "v1.33.13+k3s1"), None);
     }

@@ -1,4 +1,4 @@
-//! Orders and gates, for chosen clusters and for thousands of them.
+//! Example-based and property tests of the rolling order and its checks.
 
 use proptest::prelude::*;
 
@@ -16,7 +16,7 @@ fn member(number: usize, voter: bool, healthy: bool, lag: u64) -> MemberView {
     }
 }
 
-/// Voters `server1`…, each up or not; the first that is up leads.
+/// Returns a view with voters `server1`…, each up or down. The first one that is up is the leader.
 fn view(up: &[bool]) -> ClusterView {
     let members: Vec<_> =
         up.iter().enumerate().map(|(at, up)| member(at + 1, true, *up, 0)).collect();
@@ -54,7 +54,7 @@ fn a_server_that_runs_the_api_alone_has_no_member_to_wait_for() {
     three.nodes = vec![node("api1", &["control-plane"]), node("lost", &["control-plane", "etcd"])];
     assert_eq!(caught_up(Some(&three), "api1"), Ok(()));
     assert!(caught_up(Some(&three), "lost").unwrap_err().contains("no member"));
-    assert_eq!(spare(Some(&three), "api1"), Ok(()), "no voter is missed");
+    assert_eq!(spare(Some(&three), "api1"), Ok(()), "no voter is stopped");
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_server_stops_only_when_the_others_are_enough() {
     assert_eq!(spare(Some(&learner), "server1").unwrap_err(), "server4 does not vote yet");
     let headless = ClusterView { leader_id: None, ..three };
     assert_eq!(spare(Some(&headless), "server1").unwrap_err(), "the cluster has no leader");
-    assert_eq!(spare(None, "server1"), Ok(()), "nobody misses one that does not answer");
+    assert_eq!(spare(None, "server1"), Ok(()), "an unresponsive server may always stop");
     assert_eq!(spare(Some(&view(&[true])), "server1"), Ok(()));
     assert_eq!(spare(Some(&view(&[true, true])), "server2"), Ok(()));
 }
@@ -108,7 +108,7 @@ fn what_cannot_be_done_is_refused_before_the_first() {
     );
     assert_eq!(feasible(Some(&two_of_three), &names(3)), Ok(()), "server3 is started first");
     let only_it = vec!["server3".to_owned()];
-    assert_eq!(feasible(Some(&two_of_three), &only_it), Ok(()), "nothing is stopped by that");
+    assert_eq!(feasible(Some(&two_of_three), &only_it), Ok(()), "no healthy server is stopped");
     let lost = feasible(Some(&view(&[true, false, false])), &names(3)).unwrap_err();
     assert_eq!(lost.rule, Rule::QuorumLost);
     assert_eq!(feasible(Some(&view(&[true])), &names(1)), Ok(()));
@@ -123,7 +123,7 @@ fn only_a_leader_with_an_heir_hands_over() {
     assert!(!hands_over(None, "server1"));
 }
 
-/// A cluster while one server after another is restarted.
+/// A simulated cluster during a rolling restart.
 #[derive(Clone, Debug)]
 struct Sim {
     view: ClusterView,
@@ -151,8 +151,8 @@ impl Sim {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-    /// Killed after any number of steps and run again, with servers that fail in between: a gate that
-    /// lets a server stop never costs a quorum that was there.
+    /// Even if the run is interrupted and repeated, and servers fail in between, a permitted stop
+    /// never loses an existing quorum.
     #[test]
     fn no_prefix_of_a_rolling_change_costs_quorum(
         count in prop::sample::select(vec![3_usize, 5, 7]),
@@ -182,13 +182,13 @@ proptest! {
                 let own = member_of(&sim.view, &node).is_some_and(|member| member.healthy);
                 let had_quorum = sim.view.leader_id.is_some();
                 let seen = own.then_some(&sim.view);
-                // The gate waits: what was down by accident comes back on its own or the run ends.
+                // The check blocks: the failed server either recovers on its own or the run ends.
                 if spare(seen, &node).is_err() {
                     return Ok(());
                 }
                 sim.set(&node, false);
                 prop_assert!(!had_quorum || sim.healthy() >= quorum(count));
-                // The executor ends what it began, also when its caller is gone.
+                // The executor finishes a restart even if its caller is gone.
                 sim.set(&node, true);
                 if sim.view.leader_id.is_some() {
                     prop_assert_eq!(caught_up(Some(&sim.view), &node), Ok(()));

@@ -1,13 +1,13 @@
-//! Versions, and which etcd each K3s has in it.
+//! Version parsing, and the etcd version embedded in each K3s release.
 
 use std::fmt;
 
-/// Major, minor, patch, and the number behind K3s's `+k3s`.
+/// A version: major, minor, patch, and the number after K3s's `+k3s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(u64, u64, u64, u64);
 
 impl Version {
-    /// Reads `0.1.0`, `v1.30.4+k3s1`, `1.2.3-rc.1`; what stands behind a `-` does not count.
+    /// Parses `0.1.0`, `v1.30.4+k3s1` or `1.2.3-rc.1`. A pre-release suffix is ignored.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().trim_start_matches('v');
         let (text, build) = text.split_once('+').unwrap_or((text, ""));
@@ -18,25 +18,25 @@ impl Version {
         Some(Self(major, minor, patch, build))
     }
 
-    /// Major and minor.
+    /// Returns the major and minor version.
     pub(super) const fn line(self) -> (u64, u64) {
         (self.0, self.1)
     }
 
-    /// How many minors `other` is ahead; `None` with another major.
+    /// Returns how many minor versions `other` is ahead, or `None` if the major versions differ.
     pub(super) fn minors_to(self, other: Self) -> Option<i64> {
         let minor = |version: Self| i64::try_from(version.1).ok();
         Some(minor(other)? - minor(self)?).filter(|_| self.0 == other.0)
     }
 
-    /// The etcd that this K3s has in it.
+    /// Returns the etcd version embedded in this K3s release.
     pub(super) fn etcd(self) -> Etcd {
         let older = ETCD.iter().take_while(|(since, _)| *since <= self);
         older.last().map_or(Etcd { minor: 0, hands_over: true }, |(_, etcd)| *etcd)
     }
 
-    /// On the way to the next minor: the K3s whose etcd the next one takes over from, when this one's is not so
-    /// far.
+    /// Returns the intermediate K3s release to install if this release's etcd is too old to upgrade
+    /// to the next etcd minor version.
     pub(super) fn bridge(self) -> Option<Self> {
         let etcd = self.etcd();
         let near = |line: (u64, u64)| line <= (self.0, self.1 + 1);
@@ -48,29 +48,31 @@ impl Version {
 }
 
 impl fmt::Display for Version {
-    /// As K3s's releases are called.
+    /// Formats the version as a K3s release name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "v{}.{}.{}+k3s{}", self.0, self.1, self.2, self.3)
     }
 }
 
-/// An etcd 3.
+/// An etcd 3.x version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Etcd {
-    /// Its minor version.
+    /// The minor version.
     pub(super) minor: u64,
-    /// The next minor may follow it: 3.6 takes over from 3.5.26 on, 3.7 from 3.6.11 on. Before, members that
-    /// were removed may come back to life, and the cluster loses its quorum.
+    /// Whether the next minor version can safely upgrade from this one: 3.6 needs 3.5.26 or later,
+    /// and 3.7 needs 3.6.11 or later. With earlier releases, removed members may reappear and the
+    /// cluster loses its quorum.
     pub(super) hands_over: bool,
 }
 
 const fn since(minor: u64, patch: u64, etcd: u64, hands_over: bool) -> (Version, Etcd) {
-    // The first release with 3.5.26 was the third of its patch in both lines.
+    // In both release lines, the first release with etcd 3.5.26 was `+k3s3`.
     let build = if etcd == 5 && hands_over { 3 } else { 1 };
     (Version(1, minor, patch, build), Etcd { minor: etcd, hands_over })
 }
 
-/// From which K3s on there is which etcd: by the tables of its release notes, and its changes since.
+/// The first K3s release with each etcd version, according to the tables in the K3s release notes
+/// and later changes.
 const ETCD: [(Version, Etcd); 14] = [
     since(0, 0, 4, true),
     since(22, 0, 5, false),
@@ -88,7 +90,7 @@ const ETCD: [(Version, Etcd); 14] = [
     since(37, 0, 7, true),
 ];
 
-/// Whether `a` is a newer version than `b`, as far as both can be read.
+/// Returns whether both versions can be parsed and `a` is newer than `b`.
 pub fn is_newer(a: &str, b: &str) -> bool {
     matches!((Version::parse(a), Version::parse(b)), (Some(a), Some(b)) if a > b)
 }

@@ -1,8 +1,8 @@
-//! Where S3 is. People write a URL, K3s's client wants host and port and refuses anything else.
+//! Normalizes S3 endpoints. Users write a URL, but K3s's client accepts only a host and port.
 
 use serde_json::{Map, Value as Json};
 
-/// What is behind the scheme of an endpoint, if it has one.
+/// Splits an endpoint into its optional scheme and the rest.
 fn split(endpoint: &str) -> (Option<&str>, &str) {
     let endpoint = endpoint.trim();
     let (scheme, place) = match endpoint.split_once("://") {
@@ -12,28 +12,29 @@ fn split(endpoint: &str) -> (Option<&str>, &str) {
     (scheme, place.trim_end_matches('/'))
 }
 
-/// Whether an endpoint's URL says that it is reached without TLS.
+/// Returns whether an endpoint's URL has the `http` scheme.
 pub fn is_plain_http(endpoint: &str) -> bool {
     split(endpoint).0.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http"))
 }
 
-/// An endpoint as K3s takes it: host and port.
+/// Returns an endpoint in the form that K3s accepts: host and port.
 ///
 /// # Errors
-/// There is more in it than that.
+/// Fails if the endpoint is empty, has a non-HTTP scheme, or contains more than a host and port.
 pub fn host_and_port(endpoint: &str) -> Result<&str, String> {
     let (scheme, place) = split(endpoint);
     let is_web =
         |scheme: &str| ["http", "https"].iter().any(|web| scheme.eq_ignore_ascii_case(web));
     if place.is_empty() || !scheme.is_none_or(is_web) || place.contains(['/', '@', '?', '#']) {
         return Err(
-            "the endpoint of S3 is a host and a port, such as minio.example.org:9000".to_owned()
+            "the S3 endpoint must be a host and a port, such as minio.example.org:9000".to_owned()
         );
     }
     Ok(place)
 }
 
-/// Puts K3s's own setting of an endpoint into the form that K3s takes. What is no endpoint stays as it is.
+/// Rewrites the `etcd-s3-endpoint` setting into the form that K3s accepts. An invalid endpoint is
+/// left unchanged.
 pub fn settle(config: &mut Map<String, Json>) {
     let Some(Json::String(said)) = config.get("etcd-s3-endpoint") else { return };
     let Ok(place) = host_and_port(said) else { return };

@@ -1,5 +1,4 @@
-//! Snapshots of the store as values: what is known of a file, what its name says, which ones a
-//! retention lets go, when they are taken, and where in S3 copies are.
+//! Snapshot metadata, naming, retention, schedules and S3 locations.
 //!
 //! Pure: no files, no clock, no network.
 
@@ -15,67 +14,70 @@ pub use name::{SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety
 pub use retention::expired;
 pub use standing::SnapshotStanding;
 
-/// What a snapshot is a snapshot of.
+/// The format of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SnapshotFormat {
-    /// This program's own store.
+    /// The format of the built-in store.
     #[default]
     Embedded,
-    /// etcd's database, as etcd and K3s save it, and `etcdctl snapshot save` of any member.
+    /// An etcd database, as saved by etcd, by K3s, or by `etcdctl snapshot save` against any
+    /// member.
     Etcd,
 }
 
-/// A snapshot file, as far as it was looked at.
+/// The known metadata of a snapshot file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotView {
-    /// Its name: that of the file.
+    /// The file name.
     pub name: String,
-    /// Where it is: `file:///…` on its host, or `s3://bucket/key`.
+    /// The location: `file:///…` on its host, or `s3://bucket/key`.
     pub location: String,
-    /// The node that took it, when that is known.
+    /// The node that took the snapshot, if known.
     pub node: String,
     /// Size of the file in bytes.
     pub bytes: u64,
-    /// SHA-256 of the whole file in hex, as `sha256sum` prints it; `None` when it was not read.
+    /// The SHA-256 of the whole file in hex, as `sha256sum` prints it; `None` if the file was not
+    /// read.
     pub sha256: Option<String>,
-    /// What it is a snapshot of.
+    /// The snapshot format.
     pub format: SnapshotFormat,
-    /// etcd's database without a hash behind it: a copy of a data directory's. Damage may go unseen.
+    /// Whether this is an etcd database without a trailing hash, such as a copy from a data
+    /// directory. Corruption may go undetected.
     pub unhashed: bool,
-    /// The cluster's number in hex; empty when the file does not say (etcd's do not).
+    /// The cluster ID in hex; empty if the file does not record it (etcd snapshots do not).
     pub cluster_id: String,
-    /// The store's revision; 0 when the file does not say.
+    /// The store revision; 0 if the file does not record it.
     pub revision: i64,
-    /// When it was taken, seconds since 1970.
+    /// The creation time, in seconds since the Unix epoch.
     pub created_unix_s: u64,
-    /// Salted hash of the secret that admits servers to its cluster, which
-    /// the node compares with a token's; `None` when the file does not say.
+    /// The salted hash of the cluster's server secret, which the node compares with that of a
+    /// token; `None` if the file does not record it.
     pub token_hash: Option<String>,
-    /// For etcd's of K3s: the hashes of the tokens that its bootstrap data is encrypted with, the first
-    /// twelve digits of each.
+    /// For a K3s etcd snapshot: the first twelve hash digits of each token that encrypts its
+    /// bootstrap data.
     pub bootstrap_keys: Vec<String>,
-    /// For etcd's of K3s: the newest K3s that its nodes ran.
+    /// For a K3s etcd snapshot: the newest K3s version that its nodes ran.
     pub k3s: Option<String>,
-    /// Number of live keys; `None` when it was not read to its end.
+    /// The number of live keys; `None` if the file was not read completely.
     pub keys: Option<u64>,
-    /// It is in a zip archive.
+    /// Whether the snapshot is in a zip archive.
     pub compressed: bool,
-    /// When it was last read to its end and found right, seconds since 1970.
+    /// The time of the last successful full verification, in seconds since the Unix epoch.
     pub verified_unix_s: Option<u64>,
-    /// Why it must not be used; `None` when nothing is known against it.
+    /// The reason that the snapshot must not be used; `None` if no problem is known.
     pub problem: Option<String>,
 }
 
 impl SnapshotView {
-    /// Whether what was noted when it was taken or last verified is still about this file, as far as
-    /// its size tells.
+    /// Returns whether the metadata recorded at creation or last verification still applies to this
+    /// file, judging by name and size.
     pub fn is_still(&self, noted: &Self) -> bool {
         self.name == noted.name && self.bytes == noted.bytes && self.bytes > 0
     }
 
-    /// Takes over from what was noted what this look did not tell.
+    /// Fills in missing fields from the recorded metadata.
     pub fn complete(&mut self, noted: Self) {
         if self.cluster_id.is_empty() {
             self.cluster_id = noted.cluster_id;

@@ -1,39 +1,41 @@
-//! Names of snapshots: `<base>-<node>-<unix seconds>[.zip]`, as K3s has them.
+//! Snapshot names, in K3s's format: `<base>-<node>-<unix seconds>[.zip]`.
 
 use std::fmt;
 
-/// What the names of the snapshots begin with that a restore takes of the state before it.
+/// The base name of the safety snapshots that a restore takes of the previous state.
 pub const SAFETY_BASE: &str = "before-restore";
 
-/// Whether it is one of the state that a restore was to put right: never the newest that is meant.
+/// Returns whether `name` is a pre-restore safety snapshot. These are never selected as the latest
+/// snapshot.
 pub fn is_safety(name: &str) -> bool {
     name.strip_prefix(SAFETY_BASE).is_some_and(|rest| rest.starts_with('-'))
 }
 
-/// What a compressed snapshot's name ends with.
+/// The suffix of a compressed snapshot's name.
 const ZIP: &str = ".zip";
 
-/// Longest base of a name, in bytes: with node and time it stays below what a file's name may have.
+/// The maximum length of a base name, in bytes. With the node and time added, the name stays within
+/// the file name limit.
 const BASE_BYTES_MAX: usize = 100;
 
-/// A snapshot's name, taken apart.
+/// A parsed snapshot name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotName {
-    /// What stands before the time: base and node, which a `-` in either makes one.
+    /// The part before the time. Base and node are not separated, because either may contain a `-`.
     pub stem: String,
-    /// When it was taken, seconds since 1970.
+    /// The creation time, in seconds since the Unix epoch.
     pub unix_s: u64,
-    /// It is in a zip archive.
+    /// Whether the snapshot is in a zip archive.
     pub compressed: bool,
 }
 
 impl SnapshotName {
-    /// The name of a snapshot that `node` takes at `unix_s`.
+    /// Creates the name of a snapshot that `node` takes at `unix_s`.
     pub fn new(base: &str, node: &str, unix_s: u64, compressed: bool) -> Self {
         Self { stem: format!("{base}-{node}"), unix_s, compressed }
     }
 
-    /// Takes a name apart; `None` when it is not of this form.
+    /// Parses a name. Returns `None` if it does not have this format.
     pub fn parse(name: &str) -> Option<Self> {
         let (bare, compressed) = name.strip_suffix(ZIP).map_or((name, false), |bare| (bare, true));
         let (stem, time) = bare.rsplit_once('-')?;
@@ -42,13 +44,13 @@ impl SnapshotName {
         (!stem.is_empty()).then(|| Self { stem: stem.to_owned(), unix_s, compressed })
     }
 
-    /// Whether it was taken by `node` under `base`, and under no longer base that begins alike:
-    /// with K3s's comparison of prefixes `etcd-snapshot` would also be `etcd-snapshot-extra`.
+    /// Returns whether `node` took the snapshot under exactly this `base`. K3s's prefix comparison
+    /// would also match `etcd-snapshot-extra` for `etcd-snapshot`.
     pub fn is_of(&self, base: &str, node: &str) -> bool {
         self.stem.strip_prefix(base).and_then(|rest| rest.strip_prefix('-')) == Some(node)
     }
 
-    /// Whether it was taken by `node`, under whatever base.
+    /// Returns whether `node` took the snapshot, under any base name.
     pub fn is_of_node(&self, node: &str) -> bool {
         self.stem.strip_suffix(node).is_some_and(|rest| rest.len() > 1 && rest.ends_with('-'))
     }
@@ -61,10 +63,10 @@ impl fmt::Display for SnapshotName {
     }
 }
 
-/// Whether `base` may begin a snapshot's name.
+/// Checks that `base` is a valid base for a snapshot name.
 ///
 /// # Errors
-/// What is wrong with it, to be read after the name.
+/// Returns the problem as a phrase to print after the name.
 pub fn check_base(base: &str) -> Result<(), &'static str> {
     if base.is_empty() || base.len() > BASE_BYTES_MAX {
         return Err("must have 1 to 100 characters");
@@ -72,10 +74,10 @@ pub fn check_base(base: &str) -> Result<(), &'static str> {
     check_file_name(base)
 }
 
-/// Whether `name` is the name of a file and nothing else: no path, nothing hidden.
+/// Checks that `name` is a plain file name: not a path and not hidden.
 ///
 /// # Errors
-/// What is wrong with it, to be read after the name.
+/// Returns the problem as a phrase to print after the name.
 pub fn check_file_name(name: &str) -> Result<(), &'static str> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+:@".contains(&byte);
     if name.is_empty() || name.len() > 255 || !name.bytes().all(plain) {

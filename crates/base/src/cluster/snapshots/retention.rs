@@ -1,9 +1,10 @@
-//! Which snapshots a retention lets go, and whether one is overdue.
+//! Selects the snapshots that the retention policy deletes.
 
 use super::SnapshotName;
 
-/// The names that go when the newest `keep` of what `node` took under `base` stay; oldest first. What
-/// other nodes took, or what has another base, is never among them. With `keep` 0 all stay, as in K3s.
+/// Returns the names to delete, oldest first, so that the newest `keep` snapshots of `node` under
+/// `base` remain. Snapshots of other nodes or bases are never included. If `keep` is 0, all are
+/// kept, as in K3s.
 pub fn expired<'a>(
     names: impl IntoIterator<Item = &'a str>,
     base: &str,
@@ -50,8 +51,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
-        /// However the names of servers and bases are alike: exactly `keep` of the newest stay, and
-        /// only this server's go.
+        /// However similar the server and base names are, exactly `keep` snapshots remain, and only
+        /// this server's are deleted.
         #[test]
         fn one_server_never_eats_anothers(
             taken in proptest::collection::btree_set((0..3usize, 0..3usize, 0..50u64), 0..60),

@@ -1,8 +1,8 @@
-//! When something is done again and again: the one place that knows schedules.
+//! Parses and validates recurring schedules.
 //!
-//! This program's own servers take cron's five fields as people write them. K3s and Kubernetes read
-//! them with robfig/cron, which takes less; and K3s says nothing of a schedule that it does not take: there
-//! are no snapshots then. So [`k3s_takes`] and [`cron_job_takes`] are asked before a host is touched.
+//! Built-in servers accept the usual five-field cron syntax. K3s and Kubernetes use robfig/cron,
+//! which accepts less, and K3s silently takes no snapshots if it rejects a schedule. [`k3s_takes`]
+//! and [`cron_job_takes`] are therefore checked before any host is changed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,10 +13,10 @@ use chrono_tz::Tz;
 use croner::Cron;
 use croner::parser::CronParser;
 
-/// What a schedule in another time zone begins with.
+/// The prefixes that select a time zone.
 const ZONES: [&str; 2] = ["CRON_TZ=", "TZ="];
 
-/// The words that robfig/cron knows beside `@every`, in lower case only.
+/// The descriptors that robfig/cron accepts besides `@every`, in lower case only.
 const WORDS: [&str; 7] =
     ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
@@ -25,7 +25,7 @@ const WORDS: [&str; 7] =
 pub struct Schedule {
     text: String,
     times: Times,
-    /// Where its clock hangs, when that is not where the server stands.
+    /// The time zone, if it differs from the server's.
     zone: Option<Tz>,
 }
 
@@ -36,10 +36,11 @@ enum Times {
 }
 
 impl Schedule {
-    /// Reads five fields, a word such as `@daily`, or `@every 6h`; any of them behind `CRON_TZ=Europe/Berlin`.
+    /// Parses five cron fields, a descriptor such as `@daily`, or `@every 6h`, each optionally
+    /// prefixed like `CRON_TZ=Europe/Berlin`.
     ///
     /// # Errors
-    /// Why it is none.
+    /// Fails if `text` is not a valid schedule.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &dyn fmt::Display| format!("`{text}` is not a schedule: {why}");
         let (zone, rest) = split_zone(text);
@@ -58,14 +59,14 @@ impl Schedule {
                 return Err(wrong(&format_args!("cron has five fields, this has {fields}")));
             }
             let rest = without_empty_parts(rest);
-            // `5/20` is every 20 minutes from the fifth on, as K3s has it too.
+            // `5/20` means every 20 minutes starting at minute 5, as in K3s.
             let parser = CronParser::builder().sloppy_ranges(true).build();
             Times::Cron(Box::new(parser.parse(&rest).map_err(|error| wrong(&error))?))
         };
         Ok(Self { text: text.trim().to_owned(), times, zone })
     }
 
-    /// The first time after `now`; `None` when there is none.
+    /// Returns the first scheduled time after `now`, if there is one.
     pub fn next<Z: TimeZone>(&self, now: &DateTime<Z>) -> Option<DateTime<Z>> {
         let cron = match &self.times {
             Times::Every(span) => return now.clone().checked_add_signed(*span),
@@ -87,41 +88,41 @@ impl fmt::Display for Schedule {
     }
 }
 
-/// A span as Go writes it (`5m0s`, `90s`), which is how K3s has it.
+/// Parses a Go-style duration (`5m0s`, `90s`), as K3s does.
 ///
 /// # Errors
-/// It is none, or nothing.
+/// Fails if the duration is invalid or zero.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let spaced = text.replace('h', "h ").replace('m', "m ").replace("m s", "ms");
     let parsed = humantime::parse_duration(&spaced).ok().filter(|span| !span.is_zero());
-    parsed.ok_or_else(|| format!("`{text}` is not a time such as 5m0s"))
+    parsed.ok_or_else(|| format!("`{text}` is not a duration such as 5m0s"))
 }
 
-/// Whether K3s takes snapshots by this schedule.
+/// Checks that K3s accepts this snapshot schedule.
 ///
 /// # Errors
-/// It would take none: why, and what to write.
+/// Fails if K3s would take no snapshots. The message gives the reason and a replacement.
 pub fn k3s_takes(text: &str) -> Result<(), String> {
     let (_, rest) = split_zone(text);
-    robfig_takes(rest).map_err(|why| format!("K3s would take no snapshots by `{text}`: {why}"))?;
+    robfig_takes(rest).map_err(|why| format!("K3s would take no snapshots with the schedule `{text}`: {why}"))?;
     Schedule::parse(text).map(drop)
 }
 
-/// Whether a Kubernetes `CronJob` may have this schedule.
+/// Checks that a Kubernetes `CronJob` accepts this schedule.
 ///
 /// # Errors
-/// The API server would refuse it: why, and what to write.
+/// Fails if the API server would reject it. The message gives the reason and a replacement.
 pub fn cron_job_takes(text: &str) -> Result<(), String> {
     let refused = |why: String| format!("Kubernetes refuses the schedule `{text}`: {why}");
     let (zone, rest) = split_zone(text);
     if zone.is_some() {
-        return Err(refused(format!("a job's has no time zone; write `{rest}`")));
+        return Err(refused(format!("a CronJob schedule cannot have a time zone; write `{rest}`")));
     }
     robfig_takes(rest).map_err(refused)?;
     Schedule::parse(text).map(drop)
 }
 
-/// The time zone in front of a schedule, and the rest.
+/// Splits a schedule into its time zone prefix and the rest.
 fn split_zone(text: &str) -> (Option<&str>, &str) {
     let text = text.trim();
     let behind = ZONES.iter().find_map(|zone| text.strip_prefix(zone));
@@ -131,7 +132,7 @@ fn split_zone(text: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// `1,,2` is `1,2` to K3s.
+/// Removes empty list items: K3s reads `1,,2` as `1,2`.
 fn without_empty_parts(text: &str) -> String {
     let tidy = |field: &str| {
         field.split(',').filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",")
@@ -139,12 +140,12 @@ fn without_empty_parts(text: &str) -> String {
     text.split_whitespace().map(tidy).collect::<Vec<_>>().join(" ")
 }
 
-/// A field of cron's: its smallest and largest value, and the names of its values.
+/// A cron field: its smallest and largest values, and the names of its values.
 struct Field {
     name: &'static str,
     from: u32,
     to: u32,
-    /// Another value that means the smallest.
+    /// An alias for the smallest value.
     also: Option<u32>,
     names: &'static [&'static str],
 }
@@ -160,11 +161,11 @@ const FIELDS: [Field; 5] = [
     Field { name: "day of the week", from: 0, to: 6, also: Some(7), names: DAYS },
 ];
 
-/// Whether robfig/cron's standard parser takes a schedule.
+/// Checks that robfig/cron's standard parser accepts a schedule.
 fn robfig_takes(text: &str) -> Result<(), String> {
     if text.starts_with('@') {
         let known = WORDS.contains(&text) || text.starts_with("@every ");
-        return if known { Ok(()) } else { Err(format!("it knows {}", WORDS.join(", "))) };
+        return if known { Ok(()) } else { Err(format!("the supported descriptors are {}", WORDS.join(", "))) };
     }
     let said: Vec<&str> = text.split_whitespace().collect();
     if said.len() != FIELDS.len() {
@@ -180,7 +181,7 @@ fn robfig_takes(text: &str) -> Result<(), String> {
     why.map_or(Ok(()), |why| Err(format!("{why}; write `{}`", right.join(" "))))
 }
 
-/// Values from one to another.
+/// An inclusive range of values with a step.
 #[derive(Clone, Copy)]
 struct Range {
     first: u32,
@@ -189,28 +190,30 @@ struct Range {
 }
 
 impl Field {
-    /// Why robfig/cron does not take the field, if it does not, and the same in its words.
+    /// Returns the reason that robfig/cron rejects the field, if any, and an equivalent field that
+    /// it accepts.
     fn judge(&self, said: &str) -> Result<(Option<String>, String), String> {
         let mut why = None;
         let mut values = BTreeSet::new();
         for part in said.split(',').filter(|part| !part.is_empty()) {
             let range = self.range(part).ok_or_else(|| {
                 format!(
-                    "`{part}` is no {} there: it knows numbers, names, ranges and steps",
+                    "`{part}` is not a supported {}: only numbers, names, ranges and \
+                         steps are allowed",
                     self.name
                 )
             })?;
             if range.first.max(range.last) > self.to {
-                why = why.or_else(|| Some("Sunday is 0 there, not 7".to_owned()));
+                why = why.or_else(|| Some("Sunday must be 0, not 7".to_owned()));
             } else if range.first > range.last {
-                why = why.or_else(|| Some(format!("`{part}` ends before it begins there")));
+                why = why.or_else(|| Some(format!("the range `{part}` ends before it starts")));
             }
             values.extend(self.unrolled(range));
         }
         Ok((why, ranges(&values)))
     }
 
-    /// `*`, a value, a range, and each with a step.
+    /// Parses `*`, a value or a range, each with an optional step.
     fn range(&self, part: &str) -> Option<Range> {
         let (range, step) = match part.split_once('/') {
             Some((range, step)) => (range, Some(number(step).filter(|step| *step > 0)?)),
@@ -237,7 +240,7 @@ impl Field {
         number(text).filter(is_known)
     }
 
-    /// All values of a range that may go on at the beginning, in the field's own numbers.
+    /// Expands a range, which may wrap around, into the field's values.
     fn unrolled(&self, Range { first, last, step }: Range) -> Vec<u32> {
         let count = self.to - self.from + 1;
         let end = if first > last { last + count } else { last };
@@ -247,13 +250,14 @@ impl Field {
     }
 }
 
-/// Digits and nothing else.
+/// Parses a number that consists only of digits.
 fn number(text: &str) -> Option<u32> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| digits)
 }
 
-/// Values as a list of ranges. Never `*`, which means another thing beside a day of the month.
+/// Formats values as a list of ranges. Never emits `*`, which has a different meaning when combined
+/// with a day of the month.
 fn ranges(values: &BTreeSet<u32>) -> String {
     let mut found: Vec<(u32, u32)> = Vec::new();
     for &value in values {
@@ -366,8 +370,8 @@ mod tests {
         assert_eq!(cron_job_takes("17 * * * *"), Ok(()));
         assert_eq!(
             cron_job_takes("CRON_TZ=Europe/Berlin 0 3 * * *").unwrap_err(),
-            "Kubernetes refuses the schedule `CRON_TZ=Europe/Berlin 0 3 * * *`: a job's has no time zone; \
-             write `0 3 * * *`"
+            "Kubernetes refuses the schedule `CRON_TZ=Europe/Berlin 0 3 * * *`: a CronJob \
+                 schedule cannot have a time zone; write `0 3 * * *`"
         );
     }
 }

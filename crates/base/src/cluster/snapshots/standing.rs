@@ -1,35 +1,36 @@
-//! How the snapshots of a server stand: what `status` shows and warns of.
+//! The snapshot status of a server, which `status` displays and warns about.
 
 use serde::{Deserialize, Serialize};
 
-/// How the snapshots of one server stand.
+/// The snapshot status of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotStanding {
     /// The server.
     pub node: String,
-    /// When they are taken, as cron has it; empty when they are not.
+    /// The cron schedule; empty if scheduled snapshots are disabled.
     pub schedule: String,
-    /// The newest good one on the server's own disk.
+    /// The newest valid snapshot on the server's own disk.
     pub last: Option<String>,
-    /// When that was taken, seconds since 1970.
+    /// The creation time of that snapshot, in seconds since the Unix epoch.
     pub last_unix_s: Option<u64>,
-    /// When the newest one reached S3, seconds since 1970; `None` without S3 too.
+    /// The time of the latest upload to S3, in seconds since the Unix epoch; `None` if there was
+    /// none or S3 is not used.
     pub uploaded_unix_s: Option<u64>,
-    /// When the next one is due, seconds since 1970.
+    /// The time at which the next snapshot is due, in seconds since the Unix epoch.
     pub next_unix_s: Option<u64>,
-    /// One should have been taken by now and was not.
+    /// Whether a scheduled snapshot was missed.
     pub overdue: bool,
-    /// Why the last try failed; `None` when it did not.
+    /// The reason that the last attempt failed, if it did.
     pub problem: Option<String>,
-    /// Why S3 does not have one that it should have.
+    /// The reason that an expected snapshot is missing from S3.
     pub not_in_s3: Option<String>,
-    /// Why it is unknown what S3 has.
+    /// The reason that the S3 contents are unknown.
     pub s3_error: Option<String>,
 }
 
 impl SnapshotStanding {
-    /// What a person should know, one line each.
+    /// Returns the warnings for the user, one line each.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.overdue {

@@ -70,10 +70,12 @@ fn what_is_not_reached_names_pair_and_ports() {
     assert_eq!(
         messages,
         [
-            "s1 does not reach s2 (10.0.0.9) on 2379, 2380: no answer: something drops it",
-            "s1 does not reach s3 (10.0.0.9) on 8472/udp: no answer: something drops it",
-            "s1 does not reach s3 (10.0.0.9) on 2380: the connection is refused although it listens: \
-             something rejects it",
+            "s1 does not reach s2 (10.0.0.9) on 2379, 2380: no response: packets are \
+                 being dropped",
+            "s1 does not reach s3 (10.0.0.9) on 8472/udp: no response: packets are being \
+                 dropped",
+            "s1 does not reach s3 (10.0.0.9) on 2380: the connection is refused although \
+                 the port is listening: something rejects it",
             "",
         ]
     );
@@ -85,14 +87,14 @@ fn what_is_not_reached_names_pair_and_ports() {
 #[test]
 fn strangers_and_errors_are_told_apart() {
     for (reached, words) in [
-        (Reached::Stranger, "something else answers"),
+        (Reached::Stranger, "an unexpected peer responds"),
         (Reached::Failed("no route to host".to_owned()), "no route to host"),
     ] {
         let found = check(&server(vec![probe("s2", 2380, false, reached)])).remove(0);
         assert_eq!(found.severity, Severity::Bad);
         assert!(found.message.contains(words), "{}", found.message);
     }
-    // A port of K3s's own tunnel is taken by the kernel: it cannot be tried.
+    // The kernel holds the port of K3s's tunnel, so it cannot be probed.
     let busy = Reached::Failed("in use".to_owned());
     let host = server(vec![probe("s2", 8472, true, busy), probe("s2", 2380, false, YES)]);
     assert_eq!((check(&host)[0].severity, check(&host)[0].value.as_str()), (Severity::Good, "1/2"));
@@ -105,9 +107,9 @@ fn the_longest_round_trip_counts_of_each_hosts_shortest() {
     assert_eq!(longest_rtt_us(&host), Some(("s3", 51_000)));
     let found = check(&host).pop().unwrap();
     assert_eq!(found.severity, Severity::Warning);
-    assert_eq!(found.message, "a round trip to s3 takes 51.0 ms, under 50.0 ms is good");
+    assert_eq!(found.message, "a round trip to s3 takes 51.0 ms; it should be under 50.0 ms");
     assert!(found.action.unwrap().contains("heartbeat-interval=51, election-timeout=510"));
     let mut agent = host.clone();
     agent.role = Some(Role::Agent);
-    assert_eq!(check(&agent).len(), 1, "it is the servers who wait for each other");
+    assert_eq!(check(&agent).len(), 1, "round trips matter only between servers");
 }

@@ -25,7 +25,7 @@ fn server(name: &str) -> HostSeen {
     HostSeen { name: name.to_owned(), role: Some(Role::Server), disk, ..HostSeen::default() }
 }
 
-/// Servers s1, s2, s3, of which the first sees `view`.
+/// Returns servers s1, s2 and s3, of which the first reports `view`.
 fn scene(view: Option<ClusterView>) -> Scene {
     let mut hosts = ["s1", "s2", "s3"].map(server).to_vec();
     hosts[0].view = view;
@@ -102,7 +102,7 @@ fn a_member_that_is_down_is_told_with_its_cause() {
         "{said}"
     );
     scene.hosts[1].view = Some(view(members));
-    assert!(message(&scene).1.ends_with("the others do not reach it"));
+    assert!(message(&scene).1.ends_with("the other members cannot reach it"));
     let mut stranger = member("gone", false);
     stranger.id = "abc".to_owned();
     scene.hosts[0].view = Some(view(vec![member("s1", true), stranger]));
@@ -126,9 +126,10 @@ fn learners_are_stuck_when_they_are_silent_or_old() {
     assert_eq!(old.severity, Severity::Bad);
     assert_eq!(
         old.message,
-        "its member s2-01234567 is still a learner, 12 entries behind, 10 min after its node came"
+        "its member s2-01234567 is still a learner, 12 entries behind, 10 min after its \
+             node registered"
     );
-    assert!(of(false, 10).message.contains("does not answer"));
+    assert!(of(false, 10).message.contains("does not respond"));
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn alarms_are_told_once_with_what_to_do() {
     assert_eq!(alarms.len(), 1);
     assert_eq!(
         alarms[0].message,
-        "the alarm NOSPACE on member 1f stands: the store has 1 MiB of 1 MiB"
+        "the alarm NOSPACE on member 1f is active: the store uses 1 MiB of 1 MiB"
     );
     assert!(alarms[0].action.as_ref().unwrap().contains("k3sup-rs defrag"));
     let quiet =

@@ -1,4 +1,4 @@
-//! The command line that a unit or an init script starts K3s with: read, and freed of single flags.
+//! Parses the K3s command line of a unit or an init script, and removes individual flags from it.
 
 use std::ops::Range;
 
@@ -44,7 +44,7 @@ const SWITCHES: &[&str] = &[
     "with-node-id",
 ];
 
-/// Short names and old ones, and what they are called now.
+/// Short and old flag names, mapped to their current names.
 const ALIASES: &[(&str, &str)] = &[
     ("c", "config"),
     ("d", "data-dir"),
@@ -57,14 +57,14 @@ const ALIASES: &[(&str, &str)] = &[
     ("kube-controller-arg", "kube-controller-manager-arg"),
 ];
 
-/// A word without its quotes, and where it stands.
+/// An unquoted word and its byte range in the source text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Word {
     text: String,
     at: Range<usize>,
 }
 
-/// A flag, its value, and the words that it takes.
+/// A flag, its value, and the range of words that it occupies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Flag {
     pub(super) name: String,
@@ -72,25 +72,25 @@ pub(super) struct Flag {
     words: Range<usize>,
 }
 
-/// A command line in the text that it stands in.
+/// A command line and the source text that contains it.
 #[derive(Clone, Debug)]
 pub(super) struct Command<'a> {
     text: &'a str,
     words: Vec<Word>,
-    /// Where the flags begin: behind the program and what it shall be.
+    /// The index of the first flag, after the program and its subcommand.
     flags_at: usize,
 }
 
 impl<'a> Command<'a> {
-    /// The last command line that a unit or a drop-in gives. `None` when it gives none; one without
-    /// words when it takes back what was given before.
+    /// Parses the last command line of a unit or drop-in. Returns `None` if there is none, and an
+    /// empty command if the file resets an earlier `ExecStart=`.
     pub(super) fn of_unit(text: &'a str) -> Option<Self> {
         let at = assignments(text, "ExecStart=").pop()?;
         Some(Self { text, words: words(text, at), flags_at: 2 })
     }
 
-    /// The command line of an OpenRC script: `command` and `command_args`, up to where the output
-    /// goes.
+    /// Parses the command line of an OpenRC script: `command` and `command_args`, up to the output
+    /// redirection.
     pub(super) fn of_script(text: &'a str) -> Option<Self> {
         let value = |name: &str| {
             let start = text.find(&format!("\n{name}=\""))? + name.len() + 3;
@@ -104,12 +104,12 @@ impl<'a> Command<'a> {
         Some(Self { text, words, flags_at: 2 })
     }
 
-    /// Arguments alone, as a person types them.
+    /// Parses bare arguments, as a user types them.
     pub(super) fn of_arguments(text: &'a str) -> Self {
         Self { text, words: words(text, 0..text.len()), flags_at: 0 }
     }
 
-    /// Arguments that are already split into words.
+    /// Wraps arguments that are already split into words.
     pub(super) fn of_words(arguments: &[String]) -> Self {
         let word = |text: &String| Word { text: text.clone(), at: 0..0 };
         Self { text: "", words: arguments.iter().map(word).collect(), flags_at: 0 }
@@ -129,7 +129,7 @@ impl<'a> Command<'a> {
         words.map(|(_, word)| word.text.clone()).collect()
     }
 
-    /// Without the marks that systemd takes in front of a program (systemd.service(5)).
+    /// Returns the program, without systemd's special prefixes (systemd.service(5)).
     pub(super) fn program(&self) -> &str {
         let first = self.words.first().map(|word| word.text.as_str()).unwrap_or_default();
         first.trim_start_matches(['-', '@', ':', '+', '!'])
@@ -139,7 +139,7 @@ impl<'a> Command<'a> {
         self.words.get(1).map(|word| word.text.as_str()).unwrap_or_default()
     }
 
-    /// Words that are assignments, as `Environment=` has them.
+    /// Returns the words that are `NAME=value` assignments, as in `Environment=`.
     pub(super) fn pairs(&self) -> Vec<(String, String)> {
         let pair = |word: &Word| {
             word.text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -147,7 +147,7 @@ impl<'a> Command<'a> {
         self.words.iter().filter_map(pair).collect()
     }
 
-    /// The flags by their present names, in order. What is no flag is passed over.
+    /// Returns the flags under their current names, in order. Other words are skipped.
     pub(super) fn flags(&self) -> Vec<Flag> {
         let mut flags = Vec::new();
         let mut at = self.flags_at;
@@ -171,7 +171,8 @@ impl<'a> Command<'a> {
         flags
     }
 
-    /// The whole text without the flags that `is_unwanted` names; all else stays as it is written.
+    /// Returns the source text without the flags that match `is_unwanted`. Everything else is
+    /// preserved verbatim.
     fn without(&self, is_unwanted: impl Fn(&str) -> bool) -> String {
         let mut kept = String::new();
         let mut from = 0;
@@ -179,7 +180,8 @@ impl<'a> Command<'a> {
             let before = flag.words.start.checked_sub(1).and_then(|at| self.words.get(at));
             let last = flag.words.end.checked_sub(1).and_then(|at| self.words.get(at));
             let (Some(before), Some(last)) = (before, last) else { continue };
-            // With the blanks in front: what follows begins as the flag did.
+            // Also remove the preceding whitespace, so that the next word takes the flag's
+            // position.
             kept.push_str(self.text.get(from..before.at.end.max(from)).unwrap_or_default());
             from = last.at.end;
         }
@@ -188,13 +190,14 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Whether `next` is the value of the flag `name`. A newer K3s may have switches that are not listed here, so a
-/// word that is itself a long flag is only the value of a flag that passes arguments on, such as `--kubelet-arg`.
+/// Returns whether `next` is the value of the flag `name`. A newer K3s may have switches that are
+/// not listed here, so a long flag counts as a value only after a pass-through flag such as
+/// `--kubelet-arg`.
 fn takes_value(name: &str, next: &str) -> bool {
     !SWITCHES.contains(&name) && (!next.starts_with("--") || name.ends_with("-arg"))
 }
 
-/// The text of a unit or an init script, its command line without the flags of these names.
+/// Returns the text of a unit or an init script with the named flags removed from its command line.
 pub fn without_flags(text: &str, names: &[String]) -> String {
     let command =
         if text.starts_with("#!") { Command::of_script(text) } else { Command::of_unit(text) };
@@ -204,8 +207,8 @@ pub fn without_flags(text: &str, names: &[String]) -> String {
     }
 }
 
-/// Where the values are that a unit gives to `key`, which ends with `=`; a `\` at the end of a line
-/// goes on in the next.
+/// Returns the byte ranges of the values that a unit assigns to `key`, which must end with `=`. A
+/// trailing `\` continues the line.
 pub(super) fn assignments(text: &str, key: &str) -> Vec<Range<usize>> {
     let mut found = Vec::new();
     let mut open: Option<usize> = None;
@@ -226,7 +229,7 @@ pub(super) fn assignments(text: &str, key: &str) -> Vec<Range<usize>> {
     found
 }
 
-/// Where a text in double quotes ends.
+/// Returns the index of the closing double quote.
 fn closing_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, letter)| {
@@ -236,7 +239,7 @@ fn closing_quote(text: &str) -> Option<usize> {
     })
 }
 
-/// The words of a part of `text`: quotes and backslashes are the shell's.
+/// Splits a part of `text` into words, with shell rules for quotes and backslashes.
 fn words(text: &str, part: Range<usize>) -> Vec<Word> {
     let mut words = Vec::new();
     let mut open: Option<Word> = None;
@@ -248,7 +251,7 @@ fn words(text: &str, part: Range<usize>) -> Vec<Word> {
         let mut end = at + letter.len_utf8();
         let added = match (letter, quote) {
             ('\\', None | Some('"')) => match letters.next() {
-                // The line goes on in the next.
+                // A line continuation.
                 Some((_, '\n')) if quote.is_none() => {
                     words.extend(open.take());
                     continue;

@@ -1,11 +1,11 @@
-//! The file with a service's environment, as K3s's installer writes it.
+//! Edits a service's environment file, in the format of the K3s installer.
 
 use std::collections::BTreeMap;
 
 use super::command::Command;
 
-/// The text of such a file with these variables set. Lines that say so already stay as they are
-/// written, and so do all other variables.
+/// Returns the file's text with `variables` set. Lines that already have the right value, and all
+/// other variables, are preserved verbatim.
 pub fn with_variables(text: &str, variables: &BTreeMap<String, String>) -> String {
     let mut left = variables.clone();
     let mut lines = Vec::new();

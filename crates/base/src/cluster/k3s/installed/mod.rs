@@ -1,7 +1,8 @@
-//! K3s as it is installed on a host, by whomever: which service runs it, and with which settings.
+//! Discovers an existing K3s installation on a host, whoever installed it: its service and its
+//! settings.
 //!
-//! Everything is read from the files that K3s and the service manager read. Pure: [`Files`] gives
-//! their texts.
+//! Everything comes from the files that K3s and the service manager read. The module performs no
+//! I/O itself; [`Files`] supplies the contents.
 
 mod command;
 mod environment;
@@ -22,10 +23,10 @@ pub use command::without_flags;
 pub use environment::with_variables;
 pub use settings::{Settings, as_config, changes, of_arguments};
 
-/// What stands at the top of every file of this program's.
+/// The header of every file that k3sup-rs writes.
 const OWN: &str = "# Written by k3sup-rs";
 
-/// Where systemd looks for units, the first counts (systemd.unit(5)).
+/// The directories that systemd searches for units, highest priority first (systemd.unit(5)).
 const UNIT_DIRS: [&str; 5] = [
     "/etc/systemd/system",
     "/run/systemd/system",
@@ -34,38 +35,38 @@ const UNIT_DIRS: [&str; 5] = [
     "/lib/systemd/system",
 ];
 
-/// The files of a host.
+/// Read access to the files of a host.
 pub trait Files {
-    /// A file's text; `None` when it is not there or cannot be read.
+    /// Returns a file's contents, or `None` if it is missing or unreadable.
     fn text(&self, path: &str) -> Option<String>;
-    /// The names in a directory, sorted; none when it is not there.
+    /// Returns the sorted names in a directory, or an empty list if it is missing.
     fn names(&self, directory: &str) -> Vec<String>;
 }
 
 /// An installation of K3s.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installed {
-    /// It runs a server, not an agent.
+    /// Whether the service runs a server rather than an agent.
     pub is_server: bool,
-    /// This program wrote the unit: all files are its own.
+    /// Whether k3sup-rs wrote the unit, and therefore manages all files.
     pub is_own: bool,
-    /// The service's name: `k3s`, `k3s-agent`, or with a name of its own.
+    /// The service name: `k3s`, `k3s-agent`, or a custom name.
     pub service: String,
-    /// The unit, or the init script.
+    /// The path of the unit or init script.
     pub unit_file: String,
     /// The K3s binary.
     pub binary: String,
-    /// The configuration file; drop-ins are in the directory with `.d` at its end.
+    /// The configuration file. Drop-ins are in the directory with the same name plus `.d`.
     pub config_file: String,
-    /// The file that the installer keeps the environment in, and its text, which has the token.
+    /// The path and contents of the installer's environment file, which contains the token.
     pub environment: (String, String),
-    /// The file with the command line, and its text.
+    /// The path and contents of the file that holds the command line.
     pub command: (String, String),
-    /// Settings on the command line.
+    /// The names of the settings given on the command line.
     pub flags: Vec<String>,
-    /// All settings in force, but for those that this program's own files give. Secrets are among them.
+    /// All effective settings, except those from drop-ins written by k3sup-rs. Includes secrets.
     pub settings: Settings,
-    /// What the node is called.
+    /// The node name.
     pub node_name: String,
     /// The arguments after `server` or `agent`, as the service manager passes them. Secrets may be among them.
     #[serde(default)]
@@ -75,7 +76,7 @@ pub struct Installed {
     pub variables: BTreeMap<String, String>,
 }
 
-/// Without what may be secret.
+/// Omits the fields that may contain secrets.
 impl fmt::Debug for Installed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Installed")
@@ -88,22 +89,22 @@ impl fmt::Debug for Installed {
 }
 
 impl Installed {
-    /// What it is for.
+    /// Returns the node's role.
     pub fn role(&self) -> Role {
         if self.is_server { Role::Server } else { Role::Agent }
     }
 
-    /// The text of a setting, the last one of a list.
+    /// Returns the value of a setting, or the last value of a list.
     pub fn setting(&self, name: &str) -> Option<&str> {
         self.settings.get(name)?.last().map(String::as_str).filter(|text| !text.is_empty())
     }
 
-    /// Whether a switch is on.
+    /// Returns whether a boolean setting is enabled.
     pub fn is_on(&self, name: &str) -> bool {
         self.setting(name) == Some("true")
     }
 
-    /// Where the data is.
+    /// Returns the configured data directory.
     pub fn data_dir(&self) -> Option<&str> {
         self.setting("data-dir")
     }
@@ -114,8 +115,8 @@ impl Installed {
     }
 }
 
-/// Every K3s that is installed on a host, those with the usual names first. `root` stands before the
-/// paths that are K3s's own defaults: a lab host's directory, else nothing.
+/// Finds all K3s installations on a host, those with the default service names first. `root` is
+/// prepended to K3s's default paths; it is a lab host's directory, or else empty.
 pub fn find(files: &dyn Files, root: &str, hostname: &str) -> Vec<Installed> {
     let machine = Machine { files, root, hostname };
     let mut found: Vec<Installed> = machine.units().chain(machine.scripts()).collect();
@@ -149,7 +150,7 @@ impl Machine<'_> {
         let mut texts = vec![(path.clone(), self.files.text(&path)?)];
         texts.extend(self.drop_ins(service));
         let own = texts.first().is_some_and(|(_, text)| is_own(text));
-        // The last file that says something of the command line.
+        // Use the last file that sets the command line.
         let gives = |(_, text): &&(String, String)| Command::of_unit(text).is_some();
         let command = texts.iter().rfind(gives)?.clone();
         let mut environment = BTreeMap::new();
@@ -176,7 +177,7 @@ impl Machine<'_> {
         self.installed(service, path, own, (&command, &parsed), (arguments, environment), kept_in)
     }
 
-    /// Drop-ins of a unit by their names; of two with the same name the first directory's counts.
+    /// Returns a unit's drop-ins, sorted by name. For duplicate names, the first directory wins.
     fn drop_ins(&self, service: &str) -> impl Iterator<Item = (String, String)> {
         let mut drop_ins: BTreeMap<String, String> = BTreeMap::new();
         for directory in UNIT_DIRS {
@@ -210,7 +211,7 @@ impl Machine<'_> {
         })
     }
 
-    /// Assignments of a file for the environment, as systemd.exec(5) reads them.
+    /// Parses an environment file as described in systemd.exec(5).
     fn environment(&self, path: &str) -> BTreeMap<String, String> {
         let text = self.files.text(path).unwrap_or_default();
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
@@ -271,12 +272,12 @@ impl Machine<'_> {
         paths.extend(names.iter().map(|name| format!("{drop_ins}/{name}")));
         let read = |path: String| self.files.text(&path).map(|text| (path, text));
         let mut texts: Vec<(String, String)> = paths.into_iter().filter_map(read).collect();
-        // Drop-ins of this program's are what the inventory asked for before.
+        // Drop-ins written by k3sup-rs only reflect an earlier inventory.
         texts.retain(|(path, text)| with_own || path == config_file || !self::is_own(text));
         settings::of_files(texts.iter().map(|(path, text)| (path.as_str(), text.as_str())))
     }
 
-    /// As K3s makes it (`pkg/agent/config/config.go`).
+    /// Derives the node name as K3s does (`pkg/agent/config/config.go`).
     fn node_name(&self, installed: &Installed) -> String {
         let name = installed.setting("node-name").unwrap_or(self.hostname).to_lowercase();
         let id = installed.is_on("with-node-id").then(|| {
@@ -289,13 +290,14 @@ impl Machine<'_> {
     }
 }
 
-/// A name that K3s's installers give a service: `k3s`, or with more behind a `-`.
+/// Returns `name` if it is a service name that K3s installers use: `k3s`, optionally with a `-`
+/// suffix.
 fn service_name(name: &str) -> Option<&str> {
     let rest = name.strip_prefix("k3s")?;
     (rest.is_empty() || rest.starts_with(['-', '.'])).then_some(name)
 }
 
-/// Whether a file's name ends so, in letters of any size.
+/// Returns whether a file name has one of these extensions, ignoring case.
 fn has_ending(name: &str, endings: &[&str]) -> bool {
     let found = name.rsplit_once('.').map(|(_, ending)| ending.to_ascii_lowercase());
     found.is_some_and(|found| endings.contains(&found.as_str()))

@@ -1,6 +1,6 @@
-//! K3s's settings from where it reads them, in its order: the command line counts before the
-//! configuration files, and those before the environment. Lists on the command line are added to
-//! those of the files (k3s `pkg/configfilearg/parser.go`).
+//! Merges K3s settings in K3s's order of precedence: command line, then configuration files, then
+//! environment. Lists on the command line are appended to those from the files (k3s
+//! `pkg/configfilearg/parser.go`).
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use super::super::flags::unknown_setting_warning;
 use super::command::{Command, Flag};
 use crate::yaml;
 
-/// What each setting is: several texts for a list, else one.
+/// The values of each setting: several for a list, otherwise one.
 pub type Settings = BTreeMap<String, Vec<String>>;
 
-/// Settings that may be given several times; all that are given count.
+/// Settings that may be repeated, and whose values accumulate.
 const LISTS: &[&str] = &[
     "airgap-extra-registry",
     "cluster-cidr",
@@ -38,7 +38,7 @@ const LISTS: &[&str] = &[
     "tls-san",
 ];
 
-/// Lists in which a comma parts two items.
+/// List settings whose values may be comma-separated.
 const COMMAS: &[&str] = &[
     "cluster-cidr",
     "cluster-dns",
@@ -49,10 +49,10 @@ const COMMAS: &[&str] = &[
     "tls-san",
 ];
 
-/// Names and addresses in a server's certificate: more of them do no harm.
+/// The setting for the names and addresses in a server's certificate. Extra entries are harmless.
 const CERTIFIED: &str = "tls-san";
 
-/// Variables of the environment that are settings, too.
+/// Environment variables and the settings that they correspond to.
 const ENVIRONMENT: &[(&str, &str)] = &[
     ("AWS_ACCESS_KEY_ID", "etcd-s3-access-key"),
     ("AWS_SECRET_ACCESS_KEY", "etcd-s3-secret-key"),
@@ -83,8 +83,8 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ("K3S_VPN_AUTH_FILE", "vpn-auth-file"),
 ];
 
-/// The settings of configuration files, in K3s's order. A file that is no mapping in YAML has none:
-/// K3s would not run with it.
+/// Reads the settings of configuration files, in K3s's order. A file that is not a YAML mapping is
+/// skipped, because K3s would not run with it.
 pub(super) fn of_files<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Settings {
     let mut settings = Settings::new();
     for (name, text) in files {
@@ -104,7 +104,7 @@ pub(super) fn of_files<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> S
 pub(super) fn add_flags(settings: &mut Settings, flags: &[Flag]) {
     for (at, flag) in flags.iter().enumerate() {
         let values = settings.entry(flag.name.clone()).or_default();
-        // A flag of a newer K3s that is given more than once is taken for a list, so that no value is lost.
+        // A repeated flag of a newer K3s is treated as a list, so that no value is lost.
         let is_repeated = flags.iter().take(at).any(|earlier| earlier.name == flag.name);
         let is_new_list = is_repeated && unknown_setting_warning(&flag.name).is_some();
         if !LISTS.contains(&flag.name.as_str()) && !is_new_list {
@@ -114,7 +114,7 @@ pub(super) fn add_flags(settings: &mut Settings, flags: &[Flag]) {
     }
 }
 
-/// Adds what only the environment says.
+/// Adds the settings that are given only in the environment.
 pub(super) fn add_environment(settings: &mut Settings, environment: &BTreeMap<String, String>) {
     for (name, setting) in ENVIRONMENT {
         if let Some(value) = environment.get(*name).filter(|value| !value.is_empty()) {
@@ -123,14 +123,14 @@ pub(super) fn add_environment(settings: &mut Settings, environment: &BTreeMap<St
     }
 }
 
-/// The settings of arguments that a person typed, as `config` has them.
+/// Parses user-typed arguments into the form of `config`.
 pub fn of_arguments(arguments: &str) -> Map<String, Json> {
     let mut settings = Settings::new();
     add_flags(&mut settings, &Command::of_arguments(arguments).flags());
     as_config(&settings)
 }
 
-/// Settings as `config` has them.
+/// Converts settings to the form of `config`.
 pub fn as_config(settings: &Settings) -> Map<String, Json> {
     let value = |(name, values): (&String, &Vec<String>)| {
         let value = match values.as_slice() {
@@ -146,8 +146,8 @@ pub fn as_config(settings: &Settings) -> Map<String, Json> {
     settings.iter().map(value).collect()
 }
 
-/// What of `wanted` is not so by `settings`. What shall only be added (`key+`) may be there with
-/// others, and so may names in a certificate.
+/// Returns the entries of `wanted` that `settings` does not satisfy. Appended values (`key+`) and
+/// certificate names only need to be present; extra values are allowed.
 pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, Json> {
     let change = |(key, value): (&String, &Json)| {
         let name = key.strip_suffix('+').unwrap_or(key);
@@ -162,7 +162,7 @@ pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, J
     wanted.iter().filter_map(change).collect()
 }
 
-/// Values so that what means the same reads the same.
+/// Normalizes values so that equivalent ones compare equal.
 fn canonical(name: &str, values: &[String]) -> Vec<String> {
     let commas = COMMAS.contains(&name);
     let mut items: Vec<&str> = if commas {
@@ -170,7 +170,7 @@ fn canonical(name: &str, values: &[String]) -> Vec<String> {
     } else {
         values.iter().map(String::as_str).collect()
     };
-    // A switch that is off is one that is not given, but for the one that is on by itself.
+    // A switch at its default equals an unset one. Only `tls-san-security` is on by default.
     let off = if name == "tls-san-security" { "true" } else { "false" };
     items.retain(|item| !item.is_empty() && *item != off);
     if name == "write-kubeconfig-mode" {
@@ -181,7 +181,7 @@ fn canonical(name: &str, values: &[String]) -> Vec<String> {
     items.into_iter().map(str::to_owned).collect()
 }
 
-/// A value of YAML as K3s makes arguments of it.
+/// Converts a YAML value to argument strings as K3s does.
 fn texts(value: &Json) -> Vec<String> {
     match value {
         Json::Null => vec![String::new()],

@@ -1,8 +1,8 @@
-//! What installers leave on hosts, in their own forms.
+//! Tests with the files that various installers leave on hosts.
 
 use super::*;
 
-/// Files by their paths.
+/// File contents by path.
 struct Disk(BTreeMap<String, String>);
 
 impl Disk {
@@ -74,7 +74,7 @@ fn k3s_ansible_puts_settings_into_the_configuration_file() {
     let services: Vec<&str> = found.iter().map(|k3s| k3s.service.as_str()).collect();
     assert_eq!(services, ["k3s", "k3s-agent"]);
     assert_eq!(found[0].settings["tls-san"], ["10.0.0.1", "x.lan"]);
-    assert!(!found[0].is_on("debug"), "this program's own files do not count");
+    assert!(!found[0].is_on("debug"), "files written by k3sup-rs are ignored");
     assert_eq!(found[1].setting("server"), Some("https://10.0.0.1:6443"));
 }
 
