@@ -1,27 +1,27 @@
-//! Regular expressions as Python's `re` reads them, which is how playbooks are written.
+//! Regular expressions with the syntax of Python's `re`, which playbooks use.
 
 use fancy_regex::{Regex, RegexBuilder};
 
-/// What a pattern found: the whole match, and its groups.
+/// A match and its capture groups.
 pub type Captures<'t> = fancy_regex::Captures<'t, str>;
 
-/// A pattern.
+/// A compiled regular expression.
 #[derive(Clone, Debug)]
 pub struct Pattern(Regex);
 
-/// Python's flags; those in the pattern itself (`(?i)`) count too.
+/// Python's regex flags. Inline flags in the pattern (`(?i)`) also apply.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Flags {
-    /// `re.MULTILINE`: `^` and `$` stand at every line.
+    /// `re.MULTILINE`: `^` and `$` match at every line.
     pub multi_line: bool,
-    /// `re.DOTALL`: a dot is a newline, too.
+    /// `re.DOTALL`: a dot also matches a newline.
     pub dot_all: bool,
     /// `re.IGNORECASE`.
     pub ignore_case: bool,
 }
 
 impl Pattern {
-    /// Reads `pattern`.
+    /// Compiles `pattern`.
     pub fn new(pattern: &str, flags: Flags) -> Result<Self, String> {
         let multi_line = flags.multi_line || has_flag(pattern, 'm');
         RegexBuilder::new(&translate(pattern, multi_line))
@@ -33,22 +33,22 @@ impl Pattern {
             .map_err(|error| format!("bad regular expression `{pattern}`: {error}"))
     }
 
-    /// The first match in `text`.
+    /// Returns the first match in `text`.
     pub fn search<'t>(&self, text: &'t str) -> Result<Option<Captures<'t>>, String> {
         self.0.captures(text).map_err(|error| error.to_string())
     }
 
-    /// Whether there is a match in `text`.
+    /// Returns whether `text` contains a match.
     pub fn matches(&self, text: &str) -> Result<bool, String> {
         self.0.is_match(text).map_err(|error| error.to_string())
     }
 
-    /// Names of the groups, the whole match first.
+    /// Returns the names of the groups, starting with the whole match.
     pub fn groups(&self) -> impl Iterator<Item = Option<&str>> {
         self.0.capture_names()
     }
 
-    /// All matches in `text`, in order; Python's `finditer`.
+    /// Returns all matches in `text` in order, like Python's `finditer`.
     pub fn find_all<'t>(&self, text: &'t str) -> Result<Vec<Captures<'t>>, String> {
         let mut found = Vec::new();
         let mut at = 0;
@@ -66,8 +66,8 @@ impl Pattern {
         Ok(found)
     }
 
-    /// `text` with every match replaced by `replacement`, in which `\1`, `\g<1>` and `\g<name>` stand
-    /// for groups, and how many there were.
+    /// Replaces every match in `text` with `replacement`, in which `\1`, `\g<1>` and `\g<name>`
+    /// refer to groups. Also returns the number of matches.
     pub fn replace_all(&self, text: &str, replacement: &str) -> Result<(String, usize), String> {
         let found = self.find_all(text)?;
         let mut out = String::with_capacity(text.len());
@@ -83,7 +83,7 @@ impl Pattern {
     }
 }
 
-/// `template` with groups of `captures` put in; a group that took no part is empty.
+/// Expands the group references in `template` from `captures`. An unmatched group is empty.
 pub fn expand(captures: &Captures<'_>, template: &str) -> String {
     let mut out = String::with_capacity(template.len());
     let mut rest = template;
@@ -120,7 +120,7 @@ pub fn expand(captures: &Captures<'_>, template: &str) -> String {
     out
 }
 
-/// Whether the pattern sets `flag` for all of itself: `(?im)…`.
+/// Returns whether the pattern sets `flag` globally: `(?im)…`.
 fn has_flag(pattern: &str, flag: char) -> bool {
     let flags = pattern.strip_prefix("(?").and_then(|rest| rest.split_once(')'));
     flags.is_some_and(|(flags, _)| {
@@ -128,11 +128,11 @@ fn has_flag(pattern: &str, flag: char) -> bool {
     })
 }
 
-/// The same pattern in the words of this program's engine.
+/// Translates a Python pattern to the syntax of the regex engine.
 fn translate(python: &str, multi_line: bool) -> String {
     let mut out = String::with_capacity(python.len() + 8);
     let mut chars = python.chars().peekable();
-    // Inside of `[…]`: how many characters of it there were.
+    // Inside `[…]`: the number of characters seen so far.
     let mut class: Option<usize> = None;
     while let Some(c) = chars.next() {
         match (c, &mut class) {
@@ -158,7 +158,7 @@ fn translate(python: &str, multi_line: bool) -> String {
             ('^', Some(0)) if out.ends_with('[') => out.push('^'),
             (c, Some(length)) => {
                 *length += 1;
-                // What begins a class in a class, or joins two, is a plain character in Python.
+                // Python treats the characters for nested classes and set operations as literals.
                 if matches!(c, '[' | ']' | '&' | '~') {
                     out.push('\\');
                 }
@@ -168,7 +168,7 @@ fn translate(python: &str, multi_line: bool) -> String {
                 out.push('[');
                 class = Some(0);
             }
-            // Python's `$` is also before a newline at the end.
+            // Python's `$` also matches before a trailing newline.
             ('$', None) if !multi_line => out.push_str("(?=\\n?\\z)"),
             ('(', None) => {
                 out.push('(');

@@ -1,4 +1,4 @@
-//! `unarchive`: what an archive holds, in a directory. The host's own tar and unzip take it out.
+//! The `unarchive` module: extracts an archive into a directory with the host's tar or unzip.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -9,9 +9,10 @@ use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 use crate::protocol::{Change, CommandSpec, Done, FileContent, HttpRequest, Save};
 
-/// Takes an archive out unless all of it is there already. Its words: the archive, the directory, `1` to
-/// remove the archive in the end, what `tar --diff` must say for a difference and what only if the user
-/// is root, owner, mode, `1` for a list, then more options of tar.
+/// A script that extracts a tar archive unless its contents are already in place. Its arguments are
+/// the archive, the directory, `1` to remove the archive afterwards, the `tar --diff` pattern that
+/// marks a difference, the additional pattern for root, the owner, the mode, `1` to list the files,
+/// and further tar options.
 const TAR: &str = r#"
 archive=$1 dest=$2 gone=$3 differs=$4 owners=$5 owner=$6 mode=$7 list=$8
 shift 8
@@ -35,7 +36,8 @@ fi
 echo "${said:-unchanged}"
 "#;
 
-/// The same for a zip archive, with the first three words, owner, mode and list, then more options.
+/// The equivalent script for a zip archive. Its arguments are the same first three, the owner, the
+/// mode, the list flag and further options.
 const ZIP: &str = r#"
 archive=$1 dest=$2 gone=$3 owner=$4 mode=$5 list=$6
 shift 6
@@ -106,7 +108,7 @@ struct Args {
     validate_certs: Option<bool>,
 }
 
-/// Where the archive is on the host, and what brings it there.
+/// The archive's path on the host, and the change that puts it there.
 struct Archive {
     path: String,
     fetched: Option<Change>,
@@ -154,11 +156,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         words.extend([differs.as_str(), &owners, &owner, &mode, list]);
         words.extend(args.extra_opts.iter().chain(&excludes).map(String::as_str));
         words.extend(args.keep_newer.then_some("--keep-newer-files"));
-        // Names of members are no options, wherever they stand.
+        // Member names are not options, so their position does not matter.
         words.extend(args.include.iter().map(String::as_str));
     }
     plan.changes.extend(archive.fetched);
-    let reason = format!("what is in {} may not be in {dest}", args.src);
+    let reason = format!("the contents of {} may not be in {dest}", args.src);
     plan.change(Change::Run(CommandSpec { env: environment(input), ..work(&words) }), reason);
     Ok(plan)
 }
@@ -196,7 +198,7 @@ fn archive(input: &Input, world: &World, args: &Args, dest: &str) -> Result<Arch
             let (path, sha256, size) = (file.path.clone(), file.sha256.clone(), file.size);
             FileContent::Local { path, sha256, size }
         }
-        (None, None) => return Err(PlanError::failed(format!("there is no {}", args.src))),
+        (None, None) => return Err(PlanError::failed(format!("{} does not exist", args.src))),
     };
     let path = beside(file_name(&args.src));
     let put = Change::PutFile {
@@ -211,8 +213,8 @@ fn archive(input: &Input, world: &World, args: &Args, dest: &str) -> Result<Arch
     Ok(Archive { path, fetched: Some(put) })
 }
 
-/// What `tar --diff` says of files that differ, but for what is set anyway; second what counts for root
-/// only, who alone can give files away.
+/// Returns the `tar --diff` patterns that mark a differing file, excluding attributes that are set
+/// anyway. The second pattern applies only to root, which alone can change ownership.
 fn differences(attributes: &Attributes) -> (String, String) {
     let mut differs = "Mod time differs|No such file|Symlink differs|Contents differ|Size differs\
                        |Invalid owner|Invalid group"

@@ -1,4 +1,4 @@
-//! What a task waits for after its changes.
+//! The conditions that a task waits for after its changes.
 
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
@@ -7,37 +7,37 @@ use crate::cluster::rolling;
 use crate::pattern::{Flags, Pattern};
 use crate::protocol::{Observed, Read};
 
-/// Something to wait for.
+/// A condition to wait for, with its polling settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Wait {
-    /// In words: "port 6443 to accept connections".
+    /// A description, such as "port 6443 to accept connections".
     pub what: String,
-    /// One look.
+    /// The read that is polled.
     #[serde(skip)]
     pub read: Read,
-    /// When it is over.
+    /// The condition that ends the wait.
     #[serde(skip)]
     pub until: Until,
-    /// Before the first look, in milliseconds.
+    /// The delay before the first poll, in milliseconds.
     #[serde(skip)]
     pub delay_ms: u64,
-    /// How long at most, in milliseconds.
+    /// The timeout, in milliseconds.
     pub timeout_ms: u64,
-    /// Between two looks, in milliseconds; 0 when a look itself waits.
+    /// The interval between polls, in milliseconds, or 0 if the read itself blocks.
     pub interval_ms: u64,
-    /// What is said when the time is over.
+    /// A custom message for a timeout.
     #[serde(skip)]
     pub message: Option<String>,
-    /// The host may be away meanwhile.
+    /// Whether the host may be unreachable during the wait.
     #[serde(skip)]
     pub through_cuts: bool,
-    /// What is waited for after that.
+    /// The next wait, which starts after this one.
     #[serde(skip)]
     pub then: Option<Box<Wait>>,
 }
 
 impl Wait {
-    /// For something on a host that stays.
+    /// Creates a wait on a host that stays reachable.
     pub(super) fn new(
         what: impl Into<String>,
         read: Read,
@@ -59,71 +59,71 @@ impl Wait {
     }
 }
 
-/// When a wait is over.
+/// The condition that ends a wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// The node says it is ready.
+    /// The node reports that it is ready.
     Ready,
     /// The port accepts connections, or no longer does.
     Reachable(bool),
-    /// The path is there, or no longer is.
+    /// The path exists, or no longer does.
     Present(bool),
-    /// The text that was read has a match.
+    /// The text that was read matches a pattern.
     Matches {
-        /// A regular expression in Python's words; `^` and `$` stand at every line.
+        /// A Python regular expression in multiline mode: `^` and `$` match at every line.
         pattern: String,
     },
     /// The kernel's table has no connection to the port.
     Drained {
         /// The port.
         port: u16,
-        /// Addresses whose connections do not count.
+        /// The addresses whose connections are ignored.
         except: Vec<String>,
     },
-    /// The host answers, whatever it says.
+    /// The host sends any response.
     Answered,
-    /// The machine started anew: its boot has another name.
+    /// The host has rebooted: its boot ID has changed.
     Rebooted {
-        /// The name before.
+        /// The previous boot ID.
         boot: String,
     },
-    /// The command ends well.
+    /// The command succeeds.
     Succeeds,
-    /// The node's member votes and answers.
+    /// The node's member is a voter and responds.
     Voter {
         /// The node's name.
         node: String,
     },
-    /// The node can be spared by the others.
+    /// The cluster keeps its quorum without the node.
     Spare {
         /// The node's name.
         node: String,
     },
-    /// The node votes, is ready and has caught up.
+    /// The node is a voter, is ready and has caught up.
     CaughtUp {
         /// The node's name.
         node: String,
     },
-    /// The time is over.
+    /// The timeout has elapsed.
     Elapsed,
-    /// A person presses enter; what they type is shown.
+    /// The user presses Enter.
     Entered {
-        /// See [`Until::Entered`].
+        /// Whether the typed input is shown.
         echo: bool,
     },
 }
 
 impl Until {
-    /// Whether `observed` ends the wait; else what is still missing.
+    /// Returns `Ok` if `observed` ends the wait, otherwise the unmet condition.
     pub fn check(&self, observed: &Observed) -> Result<(), String> {
         match (self, observed) {
-            (Self::Elapsed, _) => Err("the time is not over".to_owned()),
-            (Self::Entered { .. }, _) => Err("nobody pressed enter".to_owned()),
+            (Self::Elapsed, _) => Err("the time has not elapsed yet".to_owned()),
+            (Self::Entered { .. }, _) => Err("Enter was not pressed".to_owned()),
             (Self::Answered, _) => Ok(()),
             (Self::Matches { pattern }, Observed::File(text)) => {
                 let text = String::from_utf8_lossy(text.as_deref().unwrap_or_default());
                 let found = matches(pattern)?.matches(&text)?;
-                found.then_some(()).ok_or_else(|| "there is no match".to_owned())
+                found.then_some(()).ok_or_else(|| "the pattern does not match".to_owned())
             }
             (Self::Drained { port, except }, Observed::File(table)) => {
                 let table = String::from_utf8_lossy(table.as_deref().unwrap_or_default());
@@ -134,20 +134,20 @@ impl Until {
             }
             (Self::Rebooted { boot }, Observed::File(Some(now))) => {
                 let is_new = String::from_utf8_lossy(now).trim() != boot.as_str();
-                is_new.then_some(()).ok_or_else(|| "it did not start anew yet".to_owned())
+                is_new.then_some(()).ok_or_else(|| "the host has not rebooted yet".to_owned())
             }
             (Self::Succeeds, Observed::Output(output)) if output.status == 0 => Ok(()),
             (Self::Succeeds, Observed::Output(output)) => {
                 let said = String::from_utf8_lossy(&output.stderr);
-                Err(format!("the command ends with status {}: {}", output.status, said.trim()))
+                Err(format!("the command exits with status {}: {}", output.status, said.trim()))
             }
             (Self::Ready, Observed::Ready(answer)) => answer.clone(),
             (Self::Reachable(wanted), Observed::Reachable(is)) if wanted == is => Ok(()),
-            (Self::Reachable(true), Observed::Reachable(_)) => Err("nothing answers".to_owned()),
-            (Self::Reachable(false), Observed::Reachable(_)) => Err("it still answers".to_owned()),
+            (Self::Reachable(true), Observed::Reachable(_)) => Err("the port does not accept connections".to_owned()),
+            (Self::Reachable(false), Observed::Reachable(_)) => Err("the port still accepts connections".to_owned()),
             (Self::Present(wanted), Observed::Path(path)) if *wanted == path.is_some() => Ok(()),
-            (Self::Present(true), Observed::Path(_)) => Err("it is not there".to_owned()),
-            (Self::Present(false), Observed::Path(_)) => Err("it is still there".to_owned()),
+            (Self::Present(true), Observed::Path(_)) => Err("the path does not exist".to_owned()),
+            (Self::Present(false), Observed::Path(_)) => Err("the path still exists".to_owned()),
             (Self::Voter { node }, Observed::Cluster(view)) => {
                 super::member::is_voter(view.as_deref(), node)
             }
@@ -157,7 +157,7 @@ impl Until {
             (Self::CaughtUp { node }, Observed::Cluster(view)) => {
                 rolling::caught_up(view.as_deref(), node)
             }
-            (_, other) => Err(format!("the host answered something else: {other:?}")),
+            (_, other) => Err(format!("unexpected response from the host: {other:?}")),
         }
     }
 }
@@ -167,7 +167,7 @@ fn matches(pattern: &str) -> Result<Pattern, String> {
 }
 
 impl Until {
-    /// What `observed`, which ended the wait, adds to the task's result.
+    /// Returns the result fields derived from `observed`, the observation that ended the wait.
     pub fn said(&self, observed: &Observed) -> Map<String, Json> {
         let mut said = Map::new();
         let (Self::Matches { pattern }, Observed::File(Some(text))) = (self, observed) else {
@@ -187,8 +187,8 @@ impl Until {
     }
 }
 
-/// How many connections to the local `port` the kernel's `table` has (`/proc/net/tcp`),
-/// those of the addresses `except` not counted. A socket that listens is none.
+/// Counts the connections to the local `port` in the kernel's `table` (`/proc/net/tcp`), excluding
+/// listening sockets and the addresses in `except`.
 fn connections(table: &str, port: u16, except: &[String]) -> usize {
     let local = format!(":{port:04X}");
     let is_connection = |line: &&str| {

@@ -1,4 +1,4 @@
-//! `uri`: a request to a web service, sent from the host.
+//! The `uri` module: sends an HTTP request from the host.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use super::http::{Connection, http_date, http_keys};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
 use crate::protocol::{Change, Done, HttpAnswer, Observed, PathKind, Read, Save};
 
-/// How long a server may take when it is not said, in seconds.
+/// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 30;
 
 pub(super) static URI: Spec = Spec {
@@ -91,7 +91,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         "none" | "no" | "False" => "none",
         "safe" | "urllib2" => "safe",
         other => {
-            let why = format!("`follow_redirects` is all, safe or none, not `{other}`");
+            let why = format!("`follow_redirects` must be all, safe or none, not `{other}`");
             return Err(PlanError::failed(why));
         }
     };
@@ -100,7 +100,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if let Some(body) = sent(input, world, &args)? {
         request.body = Some(body.bytes);
         let is_kind = |(name, _): &(String, String)| name.eq_ignore_ascii_case("content-type");
-        // Only who made the parts knows what is between them.
+        // Only the generated content type has the correct multipart boundary.
         if args.body_format == Format::FormMultipart {
             request.headers.retain(|header| !is_kind(header));
         }
@@ -125,19 +125,19 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             statuses: args.statuses(),
         });
     }
-    let reason = format!("{} {} is always asked", request.method, request.url);
+    let reason = format!("{} {} is always sent", request.method, request.url);
     plan.change(Change::Http(Box::new(request)), reason);
     Ok(plan)
 }
 
-/// What is sent: a file, or `body` in its format.
+/// Returns the request body: the `src` file, or `body` in its format.
 fn sent(input: &Input, world: &World, args: &Args) -> Result<Option<Body>, PlanError> {
     let whole = |bytes: Option<Bytes>| bytes.map(|bytes| Body { bytes, kind: None });
     match (&args.src, &args.body) {
         (Some(_), _) if !args.remote_src => Ok(whole(input.content.clone())),
         (Some(src), _) => match world.get(&file_read(&world.place(input, src)?))? {
             Observed::File(Some(bytes)) => Ok(whole(Some(bytes.clone()))),
-            Observed::File(None) => Err(PlanError::failed(format!("{src} is not there"))),
+            Observed::File(None) => Err(PlanError::failed(format!("{src} does not exist"))),
             other => Err(odd(other)),
         },
         (None, Some(said)) => body(input, world, said, args.body_format).map(Some),
@@ -191,7 +191,7 @@ pub(super) fn header<'a>(answer: &'a HttpAnswer, name: &str) -> Option<&'a str> 
     found.map(|(_, value)| value.as_str())
 }
 
-/// What an answer is, in Ansible's words.
+/// Adds an HTTP response to the result under Ansible's keys.
 pub(super) fn say_answer(result: &mut Map<String, Json>, answer: &HttpAnswer) {
     for (name, value) in &answer.headers {
         let name = name.replace('-', "_");

@@ -1,4 +1,4 @@
-//! `user`: an account as it shall be.
+//! The `user` module: manages a user account.
 
 use bytes::Bytes;
 use chrono::DateTime;
@@ -11,10 +11,10 @@ use super::tools::{outputs, run, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::protocol::{Change, CommandSpec, Done, Observed, Read, UserFacts};
 
-/// Runs a program that asks another one for passphrases.
+/// A script that runs a program with `$0` as its `SSH_ASKPASS` helper.
 const ASKED: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec "$@""#;
 
-/// The passwords' hashes (shadow(5)).
+/// The file with the password hashes (shadow(5)).
 const SHADOW: &str = "/etc/shadow";
 
 pub(super) static USER: Spec = Spec {
@@ -55,7 +55,7 @@ pub(super) static USER: Spec = Spec {
             "expires",
             "local",
             "umask",
-            // Of other systems than Linux.
+            // Arguments for systems other than Linux.
             "authorization",
             "hidden",
             "login_class",
@@ -133,7 +133,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             argv.extend(args.force.then_some("--force"));
             argv.extend(args.remove.then_some("--remove"));
             argv.extend(["--", &args.name]);
-            plan.change(run(&argv), format!("the user {} is there", args.name));
+            plan.change(run(&argv), format!("user {} exists", args.name));
             plan.say("remove", args.remove);
             plan.say("force", args.force);
         }
@@ -143,7 +143,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
         None => {
             let home = args.create_home.unwrap_or(true);
-            plan.change(create(world, &args, home)?, format!("there is no user {}", args.name));
+            plan.change(create(world, &args, home)?, format!("user {} does not exist", args.name));
             plan.say("create_home", home);
             plan.say("system", args.system);
         }
@@ -154,7 +154,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             key(world, &mut plan, &args, found)?;
         }
         if !plan.changes.is_empty() {
-            // What the account became is said by the host.
+            // Read the resulting account back from the host.
             let ask = work(&["getent", "passwd", &args.name]);
             plan.changes.push(Change::Run(ask));
         }
@@ -169,7 +169,7 @@ fn create(world: &World, args: &Args, home: bool) -> Result<Change, PlanError> {
     let mut argv = vec!["useradd"];
     argv.extend(args.non_unique.then_some("--non-unique"));
     argv.extend(args.system.then_some("--system"));
-    // A group of that name is the user's own, whoever made it.
+    // `useradd` cannot create the user's group if a group of that name already exists.
     if args.group.is_none() && world.entry("group", &args.name)?.is_some() {
         argv.push("--no-user-group");
     }
@@ -204,7 +204,7 @@ fn modify(
         reasons.push(format!("{what} is {is:?}, should be {wanted:?}"));
     };
     if let Some(uid) = args.uid.filter(|uid| *uid != found.uid) {
-        differs("--uid", "the number", &found.uid.to_string(), &uid.to_string());
+        differs("--uid", "the UID", &found.uid.to_string(), &uid.to_string());
     }
     if let Some(group) = &args.group
         && *group != found.group
@@ -221,13 +221,13 @@ fn modify(
     if let Some(home) = &args.home
         && home.trim_end_matches('/') != found.home.trim_end_matches('/')
     {
-        differs("--home", "the home", &found.home, home);
+        differs("--home", "the home directory", &found.home, home);
     }
     if let Some(wanted) = &args.groups {
         let mut wanted: Vec<String> =
             wanted.iter().filter(|name| !name.is_empty()).cloned().collect();
         for name in &mut wanted {
-            // A number stands for a group, too.
+            // A group may also be given by its GID.
             if name.parse::<u32>().is_ok() {
                 let entry = world.entry("group", name)?;
                 *name = entry.and_then(|entry| entry.into_iter().next()).unwrap_or_default();
@@ -240,7 +240,7 @@ fn modify(
         wanted.sort();
         wanted.dedup();
         if wanted != found.groups {
-            differs("--groups", "the other groups", &found.groups.join(","), &wanted.join(","));
+            differs("--groups", "the supplementary group list", &found.groups.join(","), &wanted.join(","));
         }
     }
     if !reasons.is_empty() {
@@ -250,12 +250,12 @@ fn modify(
         argv.extend(moves.then_some("--move-home"));
         argv.extend(args.non_unique.then_some("--non-unique"));
         argv.extend(["--", &args.name]);
-        plan.change(run(&argv), format!("of {} {}", args.name, reasons.join(", ")));
+        plan.change(run(&argv), format!("user {}: {}", args.name, reasons.join(", ")));
     }
     Ok(())
 }
 
-/// The password, its lock, and when it and the account end.
+/// Plans the password, its lock, and the expiry of the password and the account.
 fn passwords(
     world: &World,
     plan: &mut ModulePlan,
@@ -270,10 +270,10 @@ fn passwords(
     if let Some(password) = args.password.as_ref().filter(|_| always)
         && field(1).trim_start_matches('!') != password.trim_start_matches('!')
     {
-        // Through standard input: what is in a command's arguments can be read by everybody.
+        // Use standard input, because all users can read a command's arguments.
         let stdin = Some(Bytes::from(format!("{name}:{password}\n")));
         let set = CommandSpec { stdin, ..work(&["chpasswd", "--encrypted"]) };
-        plan.change(Change::Run(set), format!("{name} has another password"));
+        plan.change(Change::Run(set), format!("{name} has a different password"));
     }
     let is_locked = field(1).starts_with('!');
     match args.password_lock {
@@ -286,7 +286,7 @@ fn passwords(
         _ => {}
     }
     if let Some(expires) = args.expires {
-        #[expect(clippy::cast_possible_truncation, reason = "days since 1970 are few")]
+        #[expect(clippy::cast_possible_truncation, reason = "the number of days since 1970 is small")]
         let days = (expires / 86_400.0).floor() as i64;
         let wanted = if expires < 0.0 { String::new() } else { days.to_string() };
         if field(7) != wanted {
@@ -294,7 +294,7 @@ fn passwords(
             let date = date.format("%Y-%m-%d").to_string();
             let date = if expires < 0.0 { "" } else { &date };
             let set = run(&["usermod", "--expiredate", date, "--", name]);
-            plan.change(set, format!("{name} ends on another day"));
+            plan.change(set, format!("{name} has a different expiry date"));
         }
     }
     for (option, wanted, at) in [
@@ -306,13 +306,13 @@ fn passwords(
         let line = if is_there { shadow(world, name)? } else { Vec::new() };
         if line.get(at) != Some(&wanted) {
             let set = run(&["chage", option, &wanted, "--", name]);
-            plan.change(set, format!("the password of {name} lasts another time"));
+            plan.change(set, format!("the password of {name} has different aging limits"));
         }
     }
     Ok(())
 }
 
-/// The fields of the user's line in [`SHADOW`].
+/// Returns the fields of the user's line in [`SHADOW`].
 fn shadow(world: &World, name: &str) -> Result<Vec<String>, PlanError> {
     match world.get(&file_read(SHADOW))? {
         Observed::File(bytes) => {
@@ -324,7 +324,7 @@ fn shadow(world: &World, name: &str) -> Result<Vec<String>, PlanError> {
     }
 }
 
-/// A key of the user's own.
+/// Plans the generation of the user's SSH key.
 fn key(
     world: &World,
     plan: &mut ModulePlan,
@@ -359,7 +359,8 @@ fn key(
             argv.extend(["-N", ""]);
             work(&argv)
         }
-        // A private program says it: arguments can be read by everybody (ssh(1), SSH_ASKPASS).
+        // Pass the passphrase through a private helper program, because all users can read
+        // arguments (ssh(1), SSH_ASKPASS).
         Some(secret) => {
             let mut asking = vec!["/bin/sh", "-c", ASKED, "%s"];
             asking.extend(argv);
@@ -367,7 +368,7 @@ fn key(
             CommandSpec { script: Some(Bytes::from(say)), ..work(&asking) }
         }
     };
-    plan.change(Change::Run(make), format!("{path} is not there"));
+    plan.change(Change::Run(make), format!("{path} does not exist"));
     for path in [&path, &public] {
         let (path, owner) = (path.clone(), owner.clone());
         plan.changes.push(Change::SetAttributes { path, mode: None, owner, group: None });

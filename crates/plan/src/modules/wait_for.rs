@@ -1,4 +1,5 @@
-//! `wait_for` and `wait_for_connection`: until a port, a path or the host itself is there, or no longer.
+//! The `wait_for` and `wait_for_connection` modules: wait for a port, a path or the host to become
+//! available or unavailable.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -11,7 +12,7 @@ use super::types::{
 use crate::pattern::{Flags, Pattern};
 use crate::protocol::Read;
 
-/// How long one attempt to connect may take when it is not said, in seconds.
+/// The default timeout of one connection attempt, in seconds.
 const CONNECT_SECONDS: u64 = 5;
 
 pub(super) static WAIT_FOR: Spec = plain(
@@ -103,7 +104,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     plan.say("match_groupdict", Map::new());
     plan.say("elapsed", 0);
     let wait = wait(args, path)?;
-    // What is so already does not have to be looked at again.
+    // Do not poll if the condition already holds.
     match world.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
         Some(seen) if wait.until.check(seen).is_ok() => plan.result.extend(wait.until.said(seen)),
         _ => plan.wait = Some(wait),
@@ -111,7 +112,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-/// What is waited for; `path` is that of `args` in full.
+/// Builds the wait for `args`. `path` is the expanded `path` argument.
 fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
     let state = args.state.unwrap_or(State::Started);
     let wanted = matches!(state, State::Started | State::Present);
@@ -123,13 +124,13 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
         Pattern::new(pattern, Flags::default()).map_err(PlanError::Failed)?;
     }
     let (read, until, what) = match (path, args.port, pattern) {
-        (Some(_), Some(_), _) => return Err(PlanError::failed("give either `port` or `path`")),
+        (Some(_), Some(_), _) => return Err(PlanError::failed("specify either `port` or `path`")),
         (Some(path), None, Some(pattern)) => {
             let what = format!("`{pattern}` in {path}");
             (file_read(&path), Until::Matches { pattern }, what)
         }
         (Some(path), None, None) => {
-            let what = if wanted { "to be there" } else { "to be gone" };
+            let what = if wanted { "to exist" } else { "to be removed" };
             (path_read(&path, false), Until::Present(wanted), format!("{path} {what}"))
         }
         (None, Some(port), _) if state == State::Drained => {
@@ -175,7 +176,7 @@ fn connection(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
     plan.wait = Some(Wait {
         delay_ms: args.delay.unwrap_or(0) * 1000,
         through_cuts: true,
-        ..Wait::new("the host to answer", read, Until::Answered, timeout_ms, interval_ms)
+        ..Wait::new("the host to respond", read, Until::Answered, timeout_ms, interval_ms)
     });
     Ok(plan)
 }

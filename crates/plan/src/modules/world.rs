@@ -1,4 +1,4 @@
-//! What was seen of a host, as modules ask for it.
+//! The observed state of a host, which modules query.
 
 use std::collections::HashMap;
 
@@ -7,46 +7,46 @@ use crate::protocol::{
     Facts, HostError, Observed, Output, PackageFacts, PathFacts, Read, ServiceFacts, UserFacts,
 };
 
-/// What is known of a host: answers to reads.
+/// The observed state of a host: the results of reads.
 #[derive(Clone, Debug, Default)]
 pub struct World {
     seen: HashMap<Read, Result<Observed, HostError>>,
 }
 
 impl World {
-    /// Notes an answer.
+    /// Records the result of a read.
     pub fn insert(&mut self, read: Read, answer: Result<Observed, HostError>) {
         self.seen.insert(read, answer);
     }
 
-    /// Whether `read` was answered.
+    /// Returns whether `read` has a result.
     pub fn has(&self, read: &Read) -> bool {
         self.seen.contains_key(read)
     }
 
-    /// The good answer to `read`, if there is one.
+    /// Returns the result of `read` if it succeeded.
     pub fn peek(&self, read: &Read) -> Option<&Observed> {
         self.seen.get(read)?.as_ref().ok()
     }
 
-    /// The answer to `read`, good or not, if there is one.
+    /// Returns the result of `read`, successful or not, if there is one.
     pub fn answer(&self, read: &Read) -> Option<&Result<Observed, HostError>> {
         self.seen.get(read)
     }
 
-    /// All reads that were answered, in an order of their own.
+    /// Returns all reads that have a result, in a deterministic order.
     pub fn reads(&self) -> Vec<Read> {
         let mut reads: Vec<Read> = self.seen.keys().cloned().collect();
         reads.sort_by_cached_key(|read| format!("{read:?}"));
         reads
     }
 
-    /// Forgets the answers for which `stale` is true.
+    /// Drops the results of the reads for which `stale` returns true.
     pub fn forget(&mut self, mut stale: impl FnMut(&Read) -> bool) {
         self.seen.retain(|read, _| !stale(read));
     }
 
-    /// The answer to `read`; a failed read fails the task.
+    /// Returns the result of `read`. A failed read fails the task.
     pub(super) fn get(&self, read: &Read) -> Result<&Observed, PlanError> {
         match self.seen.get(read) {
             Some(Ok(observed)) => Ok(observed),
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Asks for all of `reads` that were not answered yet, at once.
+    /// Requests, in one batch, all of `reads` that have no result yet.
     pub(super) fn need(&self, reads: impl Iterator<Item = Read>) -> Result<(), PlanError> {
         let missing: Vec<Read> = reads.filter(|read| !self.has(read)).collect();
         if missing.is_empty() { Ok(()) } else { Err(PlanError::Missing(missing)) }
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    /// What is at `path`, or at the end of the links that begin there, with the path of that.
+    /// Follows the links at `path` and returns the resolved path and its metadata.
     pub(super) fn followed(
         &self,
         path: &str,
@@ -84,7 +84,7 @@ impl World {
         }
     }
 
-    /// What a command prints that changes nothing; it must end well.
+    /// Returns the output of a read-only command. Fails if the command could not be run.
     pub(super) fn output(&self, read: &Read) -> Result<&Output, PlanError> {
         match self.get(read)? {
             Observed::Output(output) => Ok(output),
@@ -121,11 +121,11 @@ impl World {
     }
 }
 
-/// The read that modules use to look at a path itself, not at what it links to.
+/// Returns the read for a path itself, without following a link.
 pub(super) fn path_read(path: &str, hash: bool) -> Read {
     Read::Path { path: path.to_owned(), follow: false, hash }
 }
 
 pub(super) fn odd(observed: &Observed) -> PlanError {
-    PlanError::Failed(format!("the host answered something else than was asked: {observed:?}"))
+    PlanError::Failed(format!("unexpected response from the host: {observed:?}"))
 }

@@ -1,4 +1,4 @@
-//! `yum_repository`: where dnf's and yum's packages come from.
+//! The `yum_repository` module: manages the package repositories of dnf and yum.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -8,7 +8,7 @@ use super::edit::{Edited, Text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
 use crate::protocol::Change;
 
-/// What a repository's section may say (yum.conf(5)), in the order that Ansible writes it in.
+/// The keys of a repository section (yum.conf(5)), in the order in which Ansible writes them.
 const KEYS: &[&str] = &[
     "async",
     "bandwidth",
@@ -149,7 +149,7 @@ fn section(args: &Args, given: &Map<String, Json>) -> String {
         };
         Some(match value? {
             Json::Bool(value) => u8::from(*value).to_string(),
-            // Addresses stand one below the other.
+            // URLs go on separate lines.
             Json::Array(items) => {
                 let items: Vec<&str> = items.iter().filter_map(Json::as_str).collect();
                 items.join(if matches!(key, "baseurl" | "gpgkey") { "\n\t" } else { " " })
@@ -168,7 +168,7 @@ fn section(args: &Args, given: &Map<String, Json>) -> String {
     format!("[{}]\n{}\n", args.name, KEYS.iter().filter_map(line).collect::<String>())
 }
 
-/// `text` with the section in the end, unless it is there as it shall be.
+/// Returns `text` with the section moved to the end or removed, unless it already matches `wanted`.
 fn with_section(text: &str, name: &str, wanted: Option<&str>) -> String {
     let title = format!("[{name}]");
     let mut own = String::new();

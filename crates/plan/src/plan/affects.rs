@@ -1,13 +1,13 @@
-//! Which observations a change makes stale.
+//! Determines which observations a change invalidates.
 
 use crate::protocol::{Change, Read};
 
-/// Whether the answer to `read` may be another after `change`. Errs on the side of yes.
+/// Returns whether `change` may alter the result of `read`. Errs on the side of true.
 pub fn affects(change: &Change, read: &Read) -> bool {
     match change {
         Change::Lock { .. } | Change::Unlock { .. } => false,
-        // A command may do anything but change what the machine is or the web has, and a package
-        // brings files, users and services.
+        // A command may change anything except host facts and remote HTTP resources, and a package
+        // adds files, users and services.
         Change::Run(_) | Change::Packages { .. } => !matches!(read, Read::Facts | Read::Http(_)),
         Change::Http(request) => {
             matches!(read, Read::Http(_))
@@ -24,14 +24,14 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         }
         Change::Remove { path } => touches(path, read, true),
         Change::Move { from, to } => touches(from, read, true) || touches(to, read, true),
-        // A service may write what it likes, as a command may, and goes on doing so.
+        // Like a command, a service may write anything, and it keeps doing so.
         Change::Service { .. } => moves_by_itself(read) || is_of_files(read),
         Change::ReloadUnits => matches!(read, Read::Service { .. }),
         Change::ProbeK3sPods { .. } => matches!(read, Read::K3sSandboxFailures { .. }),
         Change::MakeK3sAuthorities { .. }
         | Change::SaveK3sSnapshot { .. }
         | Change::DeleteK3sSnapshot { .. } => is_of_files(read),
-        // K3s writes it to its disk and to the store.
+        // K3s writes the token to its disk and to the store.
         Change::RotateK3sToken { .. } => {
             matches!(read, Read::K3sTokenHash { .. } | Read::Command(_)) || is_of_files(read)
         }
@@ -51,7 +51,7 @@ pub fn affects(change: &Change, read: &Read) -> bool {
     }
 }
 
-/// Whether what `read` looks at changes while a service comes up or goes down.
+/// Returns whether the result of `read` changes while a service starts or stops.
 pub fn moves_by_itself(read: &Read) -> bool {
     matches!(
         read,
@@ -72,7 +72,7 @@ pub fn moves_by_itself(read: &Read) -> bool {
     )
 }
 
-/// Whether `read` looks at files.
+/// Returns whether `read` observes files.
 pub fn is_of_files(read: &Read) -> bool {
     matches!(
         read,
@@ -88,8 +88,8 @@ pub fn is_of_files(read: &Read) -> bool {
     )
 }
 
-/// Whether a stale answer to `read` is worth having again before somebody asks: programs, whole trees and
-/// the web take their time.
+/// Returns whether `read` is cheap enough to refresh before it is needed. Commands, directory trees
+/// and HTTP requests are slow.
 pub fn is_cheap(read: &Read) -> bool {
     !matches!(
         read,
@@ -103,14 +103,15 @@ pub fn is_cheap(read: &Read) -> bool {
     )
 }
 
-/// Whether `read` looks at `path`, at a directory above it, or, with `below`, at what is in it.
+/// Returns whether `read` observes `path`, one of its ancestors or, with `below`, one of its
+/// descendants.
 fn touches(path: &str, read: &Read, below: bool) -> bool {
     match read {
         Read::Path { path: seen, follow, .. } => {
             *follow || seen == path || is_parent(seen, path) || (below && is_parent(path, seen))
         }
         Read::Glob { pattern } => {
-            // What is before the first special character tells where it looks.
+            // The prefix before the first wildcard determines where the glob searches.
             let plain = pattern.split(['*', '?', '[']).next().unwrap_or_default();
             path.starts_with(plain) || plain.starts_with(path)
         }
@@ -124,7 +125,7 @@ fn touches(path: &str, read: &Read, below: bool) -> bool {
         Read::Directory { path: seen } | Read::Snapshots { dir: seen, .. } => {
             seen == path || is_parent(seen, path) || (below && is_parent(path, seen))
         }
-        // A unit's file says whether there is such a service.
+        // The unit file determines whether the service exists.
         Read::Service { name } => is_unit_of(name, path),
         Read::Disk { data_dir } | Read::K3sDisk { data_dir } => {
             is_parent(data_dir, path) || (below && is_parent(path, data_dir))
@@ -134,8 +135,8 @@ fn touches(path: &str, read: &Read, below: bool) -> bool {
     }
 }
 
-/// Whether `path` may be the file of the unit `name`: a service, a timer, an init script, or the template
-/// of `name@instance`.
+/// Returns whether `path` may be the file of the unit `name`: a service, a timer, an init script,
+/// or the template of `name@instance`.
 fn is_unit_of(name: &str, path: &str) -> bool {
     let file = path.rsplit('/').next().unwrap_or(path);
     let template = name.split_inclusive('@').next().filter(|stem| stem.ends_with('@'));
@@ -154,7 +155,7 @@ fn makes_directory(path: &str, read: &Read) -> bool {
     }
 }
 
-/// Whether `path` is under `parent`.
+/// Returns whether `path` is under `parent`.
 fn is_parent(parent: &str, path: &str) -> bool {
     path.strip_prefix(parent.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'))
 }

@@ -1,8 +1,8 @@
-//! A change in words, without secrets.
+//! Human-readable descriptions of changes, without secrets.
 
 use crate::protocol::{Change, FileContent, PackageAction};
 
-/// What `change` does, in words that fit behind "would".
+/// Describes `change` as a verb phrase that can follow "would".
 pub fn describe(change: &Change) -> String {
     match change {
         Change::PutFile { path, content, mode, .. } => {
@@ -14,9 +14,9 @@ pub fn describe(change: &Change) -> String {
             };
             format!("write {what} to {path} (mode {mode:04o})")
         }
-        Change::MakeDirectory { path, mode, .. } => format!("make {path} (mode {mode:04o})"),
+        Change::MakeDirectory { path, mode, .. } => format!("create {path} (mode {mode:04o})"),
         Change::Link { path, target } => format!("link {path} to {target}"),
-        Change::SetAttributes { path, .. } => format!("correct mode and owner of {path}"),
+        Change::SetAttributes { path, .. } => format!("set the mode and owner of {path}"),
         Change::Remove { path } => format!("remove {path}"),
         Change::UnpackSnapshot { path, to } => format!("unpack {path} to {to}"),
         Change::BumpSnapshot { path, to, revision } => {
@@ -28,8 +28,8 @@ pub fn describe(change: &Change) -> String {
         }
         Change::Service { name, action, .. } => format!("{} {name}", action.verb()),
         Change::ReloadUnits => "reload the units".to_owned(),
-        Change::HardLink { path, target } => format!("make {path} another name of {target}"),
-        Change::SetTimes { path, .. } => format!("set the times of {path}"),
+        Change::HardLink { path, target } => format!("hard-link {path} to {target}"),
+        Change::SetTimes { path, .. } => format!("set the timestamps of {path}"),
         Change::Http(request) => match &request.save {
             Some(save) => format!("download {} to {}", request.url, save.path),
             None => format!("send a {} to {}", request.method, request.url),
@@ -44,15 +44,15 @@ pub fn describe(change: &Change) -> String {
         Change::RemoveK3sMember { member, .. } => {
             format!("remove the member {member} and its node")
         }
-        Change::ForgetNode { name, .. } => format!("forget the node {name}"),
-        Change::HandOver { .. } | Change::HandOverK3s { .. } => "let another lead".to_owned(),
-        Change::RotateK3sToken { .. } => "give the cluster another token".to_owned(),
+        Change::ForgetNode { name, .. } => format!("remove the node {name}"),
+        Change::HandOver { .. } | Change::HandOverK3s { .. } => "transfer leadership".to_owned(),
+        Change::RotateK3sToken { .. } => "rotate the cluster token".to_owned(),
         Change::ProbeK3sPods { targets, .. } => format!("start a pod on {}", targets.join(", ")),
-        Change::MakeK3sAuthorities { path, .. } => format!("make new CAs in {path}"),
+        Change::MakeK3sAuthorities { path, .. } => format!("generate new CAs in {path}"),
         Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),
         Change::DeleteK3sSnapshot { name, .. } => format!("delete the local snapshot {name}"),
         Change::MaintainStore { .. } => "free space in the store".to_owned(),
         Change::Lock { path, .. } => format!("take the lock {path}"),
-        Change::Unlock { path, .. } => format!("give the lock {path} back"),
+        Change::Unlock { path, .. } => format!("release the lock {path}"),
     }
 }

@@ -1,16 +1,16 @@
-//! Keywords whose value a template gives, at the moment when they count.
+//! Evaluates templated task keywords at the time that they are needed.
 
 use serde_json::{Map, Value as Json};
 
 use crate::playbook::{Setting, Text};
 use crate::template::{Engine, ErrorKind, OMIT, TemplateError, Trust, Vars, tagged_unsafe};
 
-/// What a keyword's template can give.
+/// A type that a keyword's template can evaluate to.
 pub trait Value: Copy {
-    /// What it must be, in words.
+    /// A description of the expected value, for error messages.
     const WHAT: &'static str;
 
-    /// The value, if it is one.
+    /// Converts `value`, or returns `None` if it has the wrong type.
     fn of(value: &Json) -> Option<Self>;
 }
 
@@ -33,7 +33,7 @@ impl Value for bool {
 }
 
 impl Value for u32 {
-    const WHAT: &'static str = "a whole number, not below 0";
+    const WHAT: &'static str = "a non-negative integer";
 
     fn of(value: &Json) -> Option<Self> {
         match value {
@@ -56,7 +56,7 @@ impl Value for f64 {
     }
 }
 
-/// What a keyword says with these variables; `default` where it is not there.
+/// Evaluates a keyword with `vars`. Returns `default` if the keyword is unset or omitted.
 pub fn said<T: Value>(
     engine: &Engine,
     setting: Option<&Setting<T>>,
@@ -79,7 +79,7 @@ pub fn said<T: Value>(
     })
 }
 
-/// A keyword's text; nothing where it is left out.
+/// Renders a string keyword. Returns `None` if it is unset, empty or omitted.
 pub fn text(
     engine: &Engine,
     text: Option<&Text>,
@@ -92,8 +92,8 @@ pub fn text(
     Ok(Some(rendered.text.trim().to_owned()).filter(|text| !text.is_empty() && text != OMIT))
 }
 
-/// The arguments of a task with those that a template gives as a whole. The caller evaluates them
-/// again, so untrusted ones are tagged `!unsafe`.
+/// Merges a task's arguments with those that a template supplies as a mapping. The caller evaluates
+/// them again, so untrusted ones are tagged `!unsafe`.
 pub fn arguments(
     engine: &Engine,
     args: &Map<String, Json>,
@@ -108,11 +108,11 @@ pub fn arguments(
     };
     let (evaluated, trust) = engine.evaluate_with_trust(&more.text.as_str().into(), vars)?;
     let Json::Object(mut all) = evaluated.value else {
-        return Err(refused("must give a mapping of arguments"));
+        return Err(refused("must evaluate to a mapping of arguments"));
     };
     if trust == Trust::Untrusted {
         if all.keys().any(|name| name.contains("{{")) {
-            return Err(refused("gives untrusted data with a template in an argument's name"));
+            return Err(refused("evaluates to untrusted data with a template in an argument name"));
         }
         for value in all.values_mut() {
             *value = tagged_unsafe(value.take());

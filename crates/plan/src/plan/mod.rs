@@ -1,7 +1,8 @@
-//! The plan as a value: ordered steps with reasons and diffs, and the safety checks over it. Pure.
+//! The plan as a value: ordered steps with reasons and diffs, and the safety checks on them. Does
+//! no I/O.
 //!
-//! A [`PlannedTask`] is what a run walks and what `--check` prints: the very same value. What it
-//! would send to the host is in it; what a person sees of that are words and diffs without secrets.
+//! A run executes and `--check` prints the same [`PlannedTask`]. It contains the changes to send to
+//! the host, while the user sees only descriptions and diffs without secrets.
 
 mod affects;
 mod describe;

@@ -4,7 +4,7 @@ use crate::inventory::CONNECTION_VARIABLES;
 use crate::modules::Spec;
 use crate::template::{ErrorKind, TemplateError};
 
-/// Variables that say who a host is and where the control node looks for files.
+/// Variables that identify a host or determine where the control node looks for files.
 const ENGINE_VARIABLES: [&str; 17] = [
     "ansible_facts",
     "ansible_playbook_python",
@@ -25,8 +25,9 @@ const ENGINE_VARIABLES: [&str; 17] = [
     "vars",
 ];
 
-/// Whether the variable `name` decides where or as whom tasks run, or which files of the control node
-/// are read. This includes what Ansible removes from facts (`clean_facts` in ansible-core 2.19).
+/// Returns whether the variable `name` determines where or as whom tasks run, or which files of the
+/// control node are read. This includes the variables that Ansible removes from facts
+/// (`clean_facts` in ansible-core 2.19).
 pub fn is_restricted_variable(name: &str) -> bool {
     let is_setting = |setting: &str| {
         setting.starts_with("become_")

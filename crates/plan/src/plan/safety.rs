@@ -1,29 +1,29 @@
-//! Is it safe to do what a step would do to all its hosts? Asked before anything is sent.
+//! Checks whether a step is safe to run on all its hosts, before anything is sent.
 //!
-//! The answer is inherently racy: a server may fail a moment later. It is asked again before each
-//! step, with a fresh view.
+//! The check is inherently racy, because a server may fail a moment later. It is repeated before
+//! each step with a fresh view of the cluster.
 
 use crate::cluster::quorum::quorum;
 use crate::cluster::safety::{Rule, SafetyFinding, may_stop, node_of};
 use crate::cluster::view::ClusterView;
 use crate::protocol::{Change, ServiceAction};
 
-/// What a change means for the cluster.
+/// The risk that a change poses to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Danger {
     /// The node's service stops.
     Stops,
-    /// The node's service stops and starts again.
+    /// The node's service restarts.
     Restarts,
     /// A member is removed.
     Removes {
-        /// Its number, hex.
+        /// The member ID, in hex.
         member_id: String,
     },
 }
 
 impl Danger {
-    /// What `change` means on a host whose node's service is `service`.
+    /// Returns the risk of `change` on a host whose node runs as `service`.
     pub fn of(change: &Change, service: &str) -> Option<Self> {
         match change {
             Change::Service { name, action: ServiceAction::Stop, .. } if name == service => {
@@ -43,8 +43,9 @@ impl Danger {
     }
 }
 
-/// Whether all `dangers` (a server's name with each) may happen at once; `view` is the cluster as a
-/// live member sees it, `None` when none answers: then there is no quorum to lose.
+/// Checks whether all `dangers`, each paired with a server name, may happen at once. `view` is the
+/// cluster as a live member sees it, or `None` if no member responds, in which case there is no
+/// quorum to lose.
 pub fn check(dangers: &[(&str, Danger)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {
     let Some(view) = view else { return Vec::new() };
     let mut findings = Vec::new();
@@ -58,8 +59,8 @@ pub fn check(dangers: &[(&str, Danger)], view: Option<&ClusterView>) -> Vec<Safe
     let (voters, _) = healthy_voters(view);
     match stops.as_slice() {
         [] => {}
-        // Two voters cannot keep their quorum while one restarts, and there is no other way to
-        // change them; nothing is lost by it.
+        // Two voters cannot keep quorum while one restarts, but there is no other way to
+        // reconfigure them, and no data is lost.
         [_] if voters <= 2 && dangers.iter().all(|(_, danger)| *danger == Danger::Restarts) => {}
         [node] => findings.extend(may_stop(view, node).err()),
         several => findings.extend(several_at_once(view, several)),
@@ -90,7 +91,7 @@ fn several_at_once(view: &ClusterView, nodes: &[&str]) -> Option<SafetyFinding> 
         stopped.join(", "),
         quorum(voters)
     );
-    Some(SafetyFinding::new(Rule::QuorumRisk, message).hint("give the play `serial: 1`"))
+    Some(SafetyFinding::new(Rule::QuorumRisk, message).hint("set `serial: 1` on the play"))
 }
 
 fn removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {

@@ -1,4 +1,4 @@
-//! From a task of the playbook and what is known of a host to a planned task.
+//! Turns a playbook task and the observed state of a host into a planned task.
 
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
@@ -13,32 +13,32 @@ use crate::template::{
     Engine, ErrorKind, Evaluated, TemplateError, Trust, Vars, plain_text, unsafe_content,
 };
 
-/// One task (one item of it) on one host, ready to be walked or shown.
+/// One task (or one loop item) on one host, ready to be executed or displayed.
 #[derive(Clone, Debug, Serialize)]
 pub struct PlannedTask {
-    /// The host it changes.
+    /// The target host.
     pub host: String,
     /// The task's name.
     pub task: String,
     /// The module.
     pub module: &'static str,
-    /// The loop's item, as the report shows it.
+    /// The loop item, as shown in the report.
     pub item: Option<String>,
-    /// What would be done, in order.
+    /// The descriptions of the changes, in order.
     pub actions: Vec<String>,
-    /// Which facts differ.
+    /// The reasons for the changes.
     pub reasons: Vec<String>,
-    /// What changes in files.
+    /// The diffs of changed files.
     pub diffs: Vec<Diff>,
-    /// What is waited for after that.
+    /// The condition to wait for after the changes.
     pub wait: Option<Wait>,
-    /// What is sent to the host, and the rest of the module's plan.
+    /// The module's full plan, including the changes to send to the host.
     #[serde(skip)]
     pub plan: ModulePlan,
 }
 
 impl PlannedTask {
-    /// The plan of a module, for a host.
+    /// Wraps a module's plan for a host.
     pub fn new(
         host: &str,
         task: &str,
@@ -59,20 +59,20 @@ impl PlannedTask {
         }
     }
 
-    /// Whether anything would change.
+    /// Returns whether anything would change.
     pub fn changes(&self) -> bool {
         !self.plan.changes.is_empty()
     }
 
-    /// Whether the task counts as changed when all is made. That the service manager reads its units
-    /// again does not, as with Ansible: it is done each time it is asked for.
+    /// Returns whether the task is reported as changed once its changes are applied. As in Ansible,
+    /// a daemon reload does not count, because it runs whenever it is requested.
     pub fn counts(&self) -> bool {
         let counts = |change: &Change| !matches!(change, Change::ReloadUnits);
         self.plan.changed.unwrap_or_else(|| self.plan.changes.iter().any(counts))
     }
 }
 
-/// Renders all arguments of `task`, including those that a template gives as a whole.
+/// Renders all arguments of `task`, including those that a template supplies as a mapping.
 pub fn prepare_task(
     engine: &Engine,
     task: &Task,
@@ -88,8 +88,8 @@ pub fn prepare_task(
     prepare(engine, task.module, &args, environment, vars, false)
 }
 
-/// Renders a module's arguments. With `partial`, arguments that cannot be rendered yet are left
-/// out: enough to know what to read.
+/// Renders a module's arguments. With `partial`, arguments that cannot be rendered yet are omitted,
+/// which is enough to determine the reads.
 pub fn prepare(
     engine: &Engine,
     spec: &Spec,
@@ -112,7 +112,7 @@ pub fn prepare(
                 if secret {
                     input.secrets.insert(name.clone());
                 }
-                // Two keys may give the same name: the trust is that of the value that stays.
+                // Two keys may render to the same name. The trust follows the value that is kept.
                 match trust {
                     Trust::Trusted => input.trusted.insert(name.clone()),
                     Trust::Untrusted => input.trusted.remove(&name),
@@ -134,7 +134,7 @@ pub fn prepare(
                 if secret {
                     input.secrets.insert("environment".to_owned());
                 }
-                // What is said further inside wins.
+                // Inner scopes override outer ones.
                 input.environment.retain(|(name, _)| !map.contains_key(name));
                 let texts = map.into_iter().map(|(name, value)| (name, plain_text(&value)));
                 input.environment.extend(texts);
@@ -147,7 +147,7 @@ pub fn prepare(
     Ok(input)
 }
 
-/// Returns the name of the argument `key`. A playbook makes names of variables, too:
+/// Returns the name of the argument `key`. Playbooks may also template variable names:
 /// `"port_{{ item }}": 80`.
 fn argument_name(
     engine: &Engine,
@@ -167,7 +167,8 @@ fn argument_name(
     Ok(name)
 }
 
-/// Expressions come as a list of `{expression, truth}`, or with `value` where a value is asked for.
+/// Evaluates expression arguments to a list of `{expression, truth}`, or `{expression, value}` for
+/// modules that need the value.
 fn expressions(
     engine: &Engine,
     spec: &Spec,
@@ -194,7 +195,8 @@ fn expressions(
     Ok(Evaluated { value: Json::Array(judged), secret })
 }
 
-/// Whether untrusted `data` in the place of conditions is true. Only booleans need no evaluation.
+/// Returns whether untrusted `data` used as conditions is true. Only booleans are accepted, since
+/// they need no evaluation.
 fn booleans(data: &Json) -> Result<bool, TemplateError> {
     match data {
         Json::Bool(truth) => Ok(*truth),
@@ -210,10 +212,11 @@ fn booleans(data: &Json) -> Result<bool, TemplateError> {
     }
 }
 
-/// The value of an expression; like Ansible, an undefined variable is shown as such.
+/// Evaluates an expression. As in Ansible, an undefined variable yields a placeholder message.
 fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
     if text.contains("{{") {
-        // A trusted text that names a variable stands for it. Anything else is shown as it is.
+        // A trusted string that names a variable resolves to that variable. Anything else is shown
+        // unchanged.
         let is_name =
             |name: &str| name.chars().all(|c| c.is_alphanumeric() || "_.[]'\"".contains(c));
         let (made, trust) = engine.evaluate_with_trust(&text.into(), vars)?;
@@ -234,7 +237,7 @@ fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<Evaluated, Templ
     }
 }
 
-/// Whether all `conditions` hold; the first that does not is given.
+/// Evaluates `conditions` and returns the first that is false, if any.
 pub fn conditions<'a>(
     engine: &Engine,
     conditions: &'a [Text],

@@ -77,7 +77,7 @@ fn one_server_at_a_time_may_stop() {
     let mut two = view([true; 3]);
     two.members.pop();
     assert_eq!(check(&stop(&["s0"]), Some(&two)).len(), 1);
-    assert!(check(&[("s0", Danger::Restarts)], Some(&two)).is_empty(), "no other way");
+    assert!(check(&[("s0", Danger::Restarts)], Some(&two)).is_empty(), "two voters cannot restart any other way");
 }
 
 #[test]

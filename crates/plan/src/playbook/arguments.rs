@@ -1,8 +1,8 @@
-//! What a role says that it must be given (`argument_specs`), and whether it is.
+//! Validates the arguments of a role against its `argument_specs`.
 
 use serde_json::{Map, Value as Json};
 
-/// All that is wrong with `given` by the options of `spec`, in words.
+/// Returns a message for each way in which `given` violates the options in `spec`.
 pub fn check_arguments(spec: &Json, given: &Json) -> Vec<String> {
     let mut errors = Vec::new();
     if let (Json::Object(options), Json::Object(given)) = (spec, given) {
@@ -69,7 +69,7 @@ fn one(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>) {
     }
 }
 
-/// Whether Ansible takes `value` for one of the type `kind`.
+/// Returns whether Ansible accepts `value` as the type `kind`.
 fn fits(kind: &str, value: &Json) -> bool {
     let text = value.as_str().map(str::trim);
     match kind {

@@ -1,5 +1,5 @@
-//! Files of tasks: what is imported is read at once; what is included is read as far as it can be, and
-//! entered when a host comes to it.
+//! Task files. Imports are parsed immediately. Includes are parsed in advance where possible and
+//! expanded when a host reaches them.
 
 use std::sync::Arc;
 
@@ -16,19 +16,20 @@ use super::uses;
 use super::value::has_template;
 use crate::yaml::{Entry, Mark, Node, Value, report};
 
-/// How deep files may import each other.
+/// The maximum nesting depth of imports.
 const DEPTH_MAX: usize = 16;
 
-/// How deep files may include each other while the play runs: a file that includes itself must end.
+/// The maximum nesting depth of includes at run time, which stops a file that includes itself.
 const INCLUDES_MAX: usize = 100;
 
 impl Reader<'_> {
-    /// The file that `import_tasks` names, as a block with the import's keywords.
+    /// Parses the file that `import_tasks` names into a block with the import's keywords.
     pub(super) fn import_tasks(&mut self, mut task: Task) -> Option<Item> {
         self.import_is_plain(&task);
         let path = text(&task.args, "file");
         if has_template(&path) {
-            // It is read when it is reached, whatever the tags: its tasks may have their own.
+            // Load the file when it is reached, regardless of tags, because its tasks may have
+            // their own.
             let always = Inherited { tags: vec!["always".to_owned()], ..Inherited::default() };
             let inherited = std::mem::replace(&mut task.inherited, always);
             self.include_tasks(&mut task);
@@ -39,19 +40,19 @@ impl Reader<'_> {
         Some(Item::Block(Box::new(Block::of(task.mark, task.inherited, items))))
     }
 
-    /// An import stands for others: it has no items and no result.
+    /// Reports `loop` or `register` on an import, which has no items and no result.
     pub(super) fn import_is_plain(&mut self, task: &Task) {
         if task.loop_.is_some() || task.register.is_some() {
             let name = task.module.name;
             self.notes.add(
                 task.mark
-                    .finding(format!("`{name}` has neither loop nor register"))
-                    .hint(format!("{} has a loop", name.replace("import", "include"))),
+                    .finding(format!("`{name}` does not support loop or register"))
+                    .hint(format!("use {} to loop", name.replace("import", "include"))),
             );
         }
     }
 
-    /// The tasks of the file `path`.
+    /// Parses the tasks of the file `path`.
     fn tasks_file(&mut self, path: &str, verb: &str, mark: &Mark) -> Option<Vec<Item>> {
         if self.within.len() >= DEPTH_MAX {
             let message = format!("files import each other more than {DEPTH_MAX} deep");
@@ -67,7 +68,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The tasks of `file`, which is named from here.
+    /// Parses the tasks of `file`, which the current file references.
     pub(super) fn items_of(&mut self, file: &SourceFile) -> Vec<Item> {
         let (document, findings) = crate::yaml::parse_partial(&file.name, &file.text);
         self.notes.findings.extend(findings);
@@ -85,7 +86,7 @@ impl Reader<'_> {
         items
     }
 
-    /// `include_tasks`: what it stands for is entered when it is reached.
+    /// Prepares an `include_tasks` task, which is expanded when it is reached.
     pub(super) fn include_tasks(&mut self, task: &mut Task) {
         let apply = self.apply(task);
         let path = text(&task.args, "file");
@@ -107,8 +108,8 @@ impl Reader<'_> {
         task.later = Some(self.later_with(From::Role, ahead, apply));
     }
 
-    /// What a file that is included says, if it is `known`. What is wrong with it ends the whole only
-    /// where every host comes to it.
+    /// Parses an included file in advance if its name is `known`. Its errors fail the whole
+    /// playbook only if every host reaches the include.
     fn ahead(
         &mut self,
         task: &Task,
@@ -132,7 +133,7 @@ impl Reader<'_> {
         Some(Ok(opened))
     }
 
-    /// What `read` reads, with the handlers and roles that come with it.
+    /// Calls `read` and returns its items with the handlers and roles that it added.
     fn opened(&mut self, read: impl FnOnce(&mut Self) -> Option<Vec<Item>>) -> Opened {
         let (handlers, roles, done) = (self.handlers.len(), self.roles.len(), self.done.len());
         let items = read(self).unwrap_or_default();
@@ -163,7 +164,7 @@ impl Reader<'_> {
         Arc::new(Later { from, apply, ahead, module_defaults, collections })
     }
 
-    /// The keywords that are handed on to what is included; they are no argument.
+    /// Removes `apply` from the arguments and parses it into the keywords for the included tasks.
     fn apply(&mut self, task: &mut Task) -> Inherited {
         let mut apply = Inherited::default();
         let Some(Json::Object(given)) = task.args.remove("apply") else { return apply };
@@ -180,11 +181,11 @@ impl Reader<'_> {
     }
 }
 
-/// Reads what `task` stands for, now that its arguments are known to be `args`. Roles in `done` are not
-/// run once more for others that need them.
+/// Expands the include `task` with its rendered `args`. Roles in `done` are not run again as
+/// dependencies.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// Returns a report of all errors in the included content.
 pub fn open(
     source: &dyn Source,
     task: &Task,
@@ -204,7 +205,7 @@ pub fn open(
     reader.module_defaults.clone_from(&later.module_defaults);
     reader.collections.clone_from(&later.collections);
     reader.done = done.to_vec();
-    // What it includes in its turn is read when a host comes to it.
+    // Nested includes are parsed when a host reaches them.
     reader.maybe = true;
     let opened = reader.opened(|reader| match &later.from {
         From::Tasks => reader.tasks_file(&text(args, "file"), "include", &task.mark),
@@ -218,7 +219,7 @@ pub fn open(
     if findings.is_empty() { Ok(opened) } else { Err(report(&findings)) }
 }
 
-/// The first file called `name` in `directories`, or where the product itself looks.
+/// Finds the first file named `name` in `directories`, falling back to the built-in playbook files.
 fn find(source: &dyn Source, directories: &[String], name: &str) -> Result<SourceFile, String> {
     for directory in directories {
         if let Some(file) = source.read(&join(directory, name))? {
@@ -232,7 +233,7 @@ fn text(args: &Map<String, Json>, key: &str) -> String {
     args.get(key).and_then(Json::as_str).unwrap_or_default().to_owned()
 }
 
-/// `value` as it would be read at `mark`.
+/// Converts `value` to a YAML node positioned at `mark`.
 fn node(value: &Json, mark: &Mark) -> Node {
     let value = match value {
         Json::Null => Value::Null,

@@ -1,57 +1,58 @@
-//! Keywords that a play or block gives to what is in it.
+//! Keywords that tasks inherit from plays and blocks.
 
 use serde_json::{Map, Value as Json};
 
 use super::types::{Setting, Text};
 
-/// Keywords that a play or block gives to what is in it; a task's own come first.
+/// The keywords that tasks inherit from a play or block. A task's own keywords take precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Inherited {
-    /// All must be true; the outermost first.
+    /// The conditions, outermost first. All must be true.
     pub when: Vec<Text>,
-    /// Variables; inner ones win.
+    /// Variables. Inner scopes take precedence.
     pub vars: Map<String, Json>,
-    /// Environments of commands, mappings or templates that give one; inner ones win.
+    /// Command environments: mappings, or templates that evaluate to one. Inner scopes take
+    /// precedence.
     pub environment: Vec<Json>,
-    /// Tags, of all levels together.
+    /// The combined tags of all levels.
     pub tags: Vec<String>,
-    /// Run as another user.
+    /// Whether to run as another user.
     pub become_: Option<Setting<bool>>,
-    /// Which user; root when not said.
+    /// The user to become. Defaults to root.
     pub become_user: Option<Text>,
-    /// Who logs in, where the inventory does not say.
+    /// The login user, unless the inventory sets one.
     pub remote_user: Option<Text>,
-    /// `local` runs it on the control machine.
+    /// The connection type. `local` runs the task on the control node.
     pub connection: Option<Text>,
-    /// The port to log in at, where no variable says.
+    /// The SSH port, unless a variable sets one.
     pub port: Option<Setting<u32>>,
-    /// `sudo` or `doas`, where no variable says.
+    /// `sudo` or `doas`, unless a variable sets the method.
     pub become_method: Option<Text>,
-    /// Seconds after which a command is ended.
+    /// The number of seconds after which a command is terminated.
     pub timeout: Option<Setting<u32>>,
-    /// Go on after a failure.
+    /// Whether to continue after a failure.
     pub ignore_errors: Option<Setting<bool>>,
-    /// Go on when the host cannot be reached.
+    /// Whether to continue if the host is unreachable.
     pub ignore_unreachable: Option<Setting<bool>>,
-    /// Show neither arguments nor results.
+    /// Whether to hide arguments and results.
     pub no_log: Option<Setting<bool>>,
-    /// Force (`true`) or ignore (`false`) check mode.
+    /// Forces check mode on (`true`) or off (`false`).
     pub check_mode: Option<Setting<bool>>,
-    /// Show how files differ.
+    /// Whether to show file diffs.
     pub diff: Option<Setting<bool>>,
-    /// One host runs it for all.
+    /// Whether one host runs the task on behalf of all.
     pub run_once: Option<Setting<bool>>,
-    /// Another host runs it.
+    /// The host that runs the task instead.
     pub delegate_to: Option<Text>,
-    /// Facts are that other host's.
+    /// Whether facts are assigned to the delegate host.
     pub delegate_facts: Option<Setting<bool>>,
-    /// Most hosts that run it at the same time.
+    /// The maximum number of hosts that run the task concurrently.
     pub throttle: Option<Setting<u32>>,
-    /// A host's failure ends the run for all.
+    /// Whether a failure on one host ends the run for all hosts.
     pub any_errors_fatal: Option<Setting<bool>>,
 }
 
-/// Puts `inner` in the place of what `self` has, where it says something.
+/// Overrides each listed field with the value from `inner`, if that is set.
 macro_rules! inner_wins {
     ($all:ident, $inner:ident, $($field:ident),* $(,)?) => {
         $(if $inner.$field.is_some() {
@@ -61,7 +62,7 @@ macro_rules! inner_wins {
 }
 
 impl Inherited {
-    /// `self` as seen from inside: what `inner` says wins or is added.
+    /// Merges `inner` into these keywords. Its values override or extend the outer ones.
     pub fn under(&self, inner: &Inherited) -> Inherited {
         let mut all = self.clone();
         all.when.extend(inner.when.iter().cloned());

@@ -1,6 +1,6 @@
-//! The keywords that are known, and Ansible's others that are refused by name.
+//! The supported keywords, and the Ansible keywords that are explicitly rejected.
 
-/// Keywords of a play alone.
+/// Keywords specific to plays.
 pub(super) const PLAY: &[&str] = &[
     "name",
     "hosts",
@@ -52,10 +52,10 @@ pub(super) const INHERITED: &[&str] = &[
     "collections",
 ];
 
-/// Keywords of a block alone.
+/// Keywords specific to blocks.
 pub(super) const BLOCK: &[&str] = &["name", "block", "rescue", "always", "notify"];
 
-/// Keywords of a task alone.
+/// Keywords specific to tasks.
 pub(super) const TASK: &[&str] = &[
     "name",
     "register",
@@ -79,7 +79,7 @@ pub(super) const TASK: &[&str] = &[
 pub(super) const LOOP_CONTROL: &[&str] =
     &["loop_var", "index_var", "label", "extended", "extended_allitems", "pause", "break_when"];
 
-/// Words behind `with_`.
+/// The `with_` loop keywords.
 pub(super) const LOOKUPS: &[&str] = &[
     "with_items",
     "with_list",
@@ -111,13 +111,14 @@ pub(super) const LOOKUPS: &[&str] = &[
     "with_unvault",
 ];
 
-/// What Ansible has and this engine does not, with what to use instead.
+/// Unsupported Ansible keywords, each with an alternative to suggest.
 pub(super) const REFUSED: &[(&str, &str)] = &[
     ("debugger", "use -v and the debug module"),
-    ("include", "use import_tasks or include_tasks, as Ansible since 2.16 does"),
+    ("include", "use import_tasks or include_tasks, as Ansible requires since 2.16"),
 ];
 
-/// Whether a task's keyword makes a loop. A lookup of a collection has the collection's name, too.
+/// Returns whether a task keyword defines a loop. A lookup from a collection includes the
+/// collection's name.
 pub(super) fn is_loop(key: &str) -> bool {
     let of_collection = key.strip_prefix("with_").is_some_and(|name| name.contains('.'));
     key == "loop" || of_collection || LOOKUPS.contains(&key)

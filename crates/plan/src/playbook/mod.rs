@@ -1,10 +1,11 @@
-//! Order: playbooks in Ansible's syntax → typed plays, blocks and tasks. Pure.
+//! Parses playbooks in Ansible's syntax into typed plays, blocks and tasks. Does no I/O.
 //!
-//! [`parse()`] reads one playbook; files that it imports come through a [`Source`]. Every keyword is
-//! known or refused with file, line, column and "did you mean", all at once. [`program`] flattens a
-//! play into steps and says which of them a host runs when something failed.
+//! [`parse()`] reads one playbook and loads its imports through a [`Source`]. All unknown keywords
+//! are reported together, with file, line, column and "did you mean". [`program`] flattens a play
+//! into steps and determines which of them a host runs after a failure.
 //!
-//! Knows nothing of hosts, inventories and of what a module does; only which arguments it has.
+//! Does not depend on hosts or inventories, and knows only the arguments of modules, not their
+//! behaviour.
 
 mod arguments;
 mod include;

@@ -1,4 +1,4 @@
-//! From a file to plays, with those of the playbooks that it imports.
+//! Parses a playbook file into plays, including those of imported playbooks.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use super::types::{Play, Playbook};
 use super::value::has_template;
 use crate::yaml::{Entry, Finding, Mark, Node, Value};
 
-/// How deep playbooks may import each other.
+/// The maximum nesting depth of playbook imports.
 const IMPORT_DEPTH_MAX: usize = 16;
 
-/// Reads the playbook `file` and everything that it imports; finds all that is wrong.
+/// Parses the playbook `file` and all its imports, reporting all errors.
 pub fn parse(file: &SourceFile, source: &dyn Source) -> Result<Playbook, Vec<Finding>> {
     let mut book = Book { source, findings: Vec::new(), depth: 0 };
     let plays = book.plays(file);
@@ -27,7 +27,7 @@ pub fn parse(file: &SourceFile, source: &dyn Source) -> Result<Playbook, Vec<Fin
     }
 }
 
-/// Reads playbooks that import each other.
+/// Parses playbooks and follows their imports.
 struct Book<'a> {
     source: &'a dyn Source,
     findings: Vec<Finding>,
@@ -54,7 +54,7 @@ impl Book<'_> {
             _ => {
                 self.findings.push(
                     root.finding(format!("a playbook is a list of plays, found {}", root.kind()))
-                        .hint("begin with `- name: …` and `hosts: …`"),
+                        .hint("start with `- name: …` and `hosts: …`"),
                 );
                 Vec::new()
             }
@@ -75,7 +75,7 @@ impl Book<'_> {
         vec![play]
     }
 
-    /// The plays of another playbook, with the keywords of the import.
+    /// Returns the plays of an imported playbook, with the import's keywords applied.
     fn import(&mut self, import: &Entry, entries: &[Entry], place: &Arc<Place>) -> Vec<Play> {
         let mut reader = Reader::new(self.source, Arc::clone(place));
         let mut keywords = Inherited::default();
@@ -117,7 +117,7 @@ impl Book<'_> {
         plays
     }
 
-    /// A playbook beside this one, or one of a collection.
+    /// Finds a playbook next to the current one or in a collection.
     fn find(&self, name: &str, place: &Place) -> Result<SourceFile, String> {
         let mut places = vec![join(&place.directory, name)];
         if let [space, collection, book] = name.splitn(3, '.').collect::<Vec<_>>().as_slice() {

@@ -1,46 +1,46 @@
-//! Where tasks are written: what they name is looked for around there.
+//! The location of tasks, which determines the search paths for the files that they reference.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::template::Var;
 
-/// Variables that were read together.
+/// A set of variables from one source.
 pub type Layer = BTreeMap<String, Var>;
 
-/// Where a file of tasks is, and how the play came to it.
+/// The location of a task file, and the chain of files that led to it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Place {
-    /// The file's directory; empty for what is built in.
+    /// The file's directory. Empty for built-in files.
     pub directory: String,
-    /// The role that it belongs to.
+    /// The role that the file belongs to.
     pub role: Option<Arc<Role>>,
-    /// Where it was named.
+    /// The location of the file that references this one.
     pub from: Option<Arc<Place>>,
 }
 
-/// A role as it was read.
+/// A loaded role.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Role {
-    /// Its name, without that of a collection.
+    /// The name without a collection prefix.
     pub name: String,
-    /// Its name as the playbook has it.
+    /// The name as written in the playbook.
     pub full_name: String,
-    /// Its directory.
+    /// The role's directory.
     pub path: String,
-    /// Its defaults and those of the roles that it needs: below the inventory's variables.
+    /// The defaults of the role and its dependencies. Inventory variables override them.
     pub defaults: Arc<Layer>,
-    /// Its variables and those of the roles that it needs: above the play's.
+    /// The variables of the role and its dependencies. They override play variables.
     pub vars: Arc<Layer>,
 }
 
 impl Place {
-    /// This place and those that it was named from, the nearest first.
+    /// Iterates over this location and those that reference it, nearest first.
     pub fn chain(&self) -> impl Iterator<Item = &Self> {
         std::iter::successors(Some(self), |place| place.from.as_deref())
     }
 
-    /// The roles around it, the innermost first.
+    /// Returns the enclosing roles, innermost first.
     pub fn roles(&self) -> Vec<&Arc<Role>> {
         let mut roles: Vec<&Arc<Role>> = Vec::new();
         for role in self.chain().filter_map(|place| place.role.as_ref()) {
@@ -51,8 +51,8 @@ impl Place {
         roles
     }
 
-    /// Directories in which a task's files, templates and variables are looked for: each in its
-    /// `files`, `templates` or `vars`, then itself.
+    /// Returns the search directories for a task's files, templates and variables. For each, the
+    /// `files`, `templates` or `vars` subdirectory is searched first, then the directory itself.
     pub fn searched(&self) -> Vec<String> {
         let roles = self.roles().into_iter().map(|role| role.path.clone());
         let last = self.chain().last().unwrap_or(self);
@@ -60,7 +60,7 @@ impl Place {
         unique(roles.chain(own))
     }
 
-    /// Directories in which a file of tasks is looked for.
+    /// Returns the search directories for task files.
     pub fn searched_for_tasks(&self) -> Vec<String> {
         let kinds = |role: &Role| [format!("{}/tasks", role.path), role.path.clone()];
         let roles: Vec<String> = self.roles().into_iter().flat_map(|role| kinds(role)).collect();
@@ -78,7 +78,7 @@ fn unique(paths: impl Iterator<Item = String>) -> Vec<String> {
     found
 }
 
-/// `name` in `directory`, or `name` itself where it begins at the root.
+/// Joins `name` to `directory`, unless `name` is absolute.
 pub(super) fn join(directory: &str, name: &str) -> String {
     if name.starts_with('/') || directory.is_empty() {
         name.to_owned()
@@ -87,7 +87,7 @@ pub(super) fn join(directory: &str, name: &str) -> String {
     }
 }
 
-/// The directory of the file `path`.
+/// Returns the directory of the file `path`.
 pub(super) fn directory(path: &str) -> String {
     path.rsplit_once('/').map_or(".", |(directory, _)| directory).to_owned()
 }

@@ -1,4 +1,4 @@
-//! From a tree of YAML to a play.
+//! Parses a YAML tree into a play.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::types::{Order, Play, Prompt, Setting, Text, WaveSize};
 use super::value::{Notes, has_template};
 use crate::yaml::{Entry, Node, Value};
 
-/// Keywords that a play does not share with blocks and tasks.
+/// Inheritable keywords that are not allowed on a play.
 const NOT_OF_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];
 
-/// Reads one play.
+/// Parses one play.
 pub(super) fn play(reader: &mut Reader<'_>, node: &Node) -> Play {
     let mut play = Play {
         mark: node.mark.clone(),
@@ -40,7 +40,7 @@ pub(super) fn play(reader: &mut Reader<'_>, node: &Node) -> Play {
     if let Some(collections) = node.entry("collections") {
         reader.collections = reader.notes.names(collections);
     }
-    // Roles come before the tasks, wherever they stand.
+    // Roles run before tasks, regardless of the key order.
     let roles = node.entry("roles").map(|entry| {
         let nodes = reader.notes.seq(&entry.value, "`roles`");
         reader.roles(nodes)
@@ -53,7 +53,7 @@ pub(super) fn play(reader: &mut Reader<'_>, node: &Node) -> Play {
         play.sections[1] = roles;
     }
     if play.hosts.text.trim().is_empty() {
-        reader.notes.add(node.finding("the play does not say which `hosts` it is for"));
+        reader.notes.add(node.finding("the play has no `hosts`"));
     }
     let mut handlers = std::mem::take(&mut reader.handlers);
     handlers.append(&mut play.handlers);
@@ -66,8 +66,8 @@ pub(super) fn play(reader: &mut Reader<'_>, node: &Node) -> Play {
     play
 }
 
-/// A notification that no handler answers to would be lost without a word. Handlers that are known
-/// when the play runs only are not missed here.
+/// Reports notifications that match no handler, which would otherwise be lost silently. Skips the
+/// check if some handlers are known only at run time.
 fn check_notifications(notes: &mut Notes, play: &Play) {
     let program = Program::ahead(play);
     let opened = program.tasks().filter_map(|step| step.task.later.as_ref());
@@ -92,7 +92,7 @@ fn check_notifications(notes: &mut Notes, play: &Play) {
             !has_template(name) && !handlers.tasks().any(|handler| handler.answers(name))
         };
         for name in task.notify.iter().flat_map(|name| handlers.names_in(name)).filter(missing) {
-            let finding = task.mark.finding(format!("no handler of the play is called `{name}`"));
+            let finding = task.mark.finding(format!("the play has no handler named `{name}`"));
             notes.add(match crate::yaml::did_you_mean(name, names()) {
                 Some(near) => finding.hint(format!("did you mean `{near}`?")),
                 None => finding,
@@ -127,7 +127,7 @@ fn keyword(reader: &mut Reader<'_>, play: &mut Play, entry: &Entry) {
         "post_tasks" => play.sections[2] = reader.items(value, "post_tasks"),
         "handlers" => play.handlers = reader.items(value, "handlers"),
         "user" => play.inherited.remote_user = Some(notes.text("user", value)),
-        // Read before all others, or of no meaning without Python on the hosts.
+        // These are parsed earlier, or have no effect without Python on the hosts.
         "roles" | "collections" | "gather_subset" | "gather_timeout" | "fact_path" => {}
         key if keys::INHERITED.contains(&key) && !NOT_OF_PLAYS.contains(&key) => {
             reader.inherited(&mut play.inherited, entry);
@@ -140,7 +140,7 @@ fn keyword(reader: &mut Reader<'_>, play: &mut Play, entry: &Entry) {
     }
 }
 
-/// Files of variables; a list within the list names several, of which the first counts that is there.
+/// Parses `vars_files`. A nested list names alternatives, of which the first existing file is used.
 fn vars_files(notes: &mut Notes, entry: &Entry) -> Vec<Vec<Text>> {
     let one = std::slice::from_ref(&entry.value);
     let nodes = entry.value.as_seq().unwrap_or(one);
@@ -178,13 +178,13 @@ fn prompts(notes: &mut Notes, entry: &Entry) -> Vec<Prompt> {
     prompts
 }
 
-/// Whether hosts go on without each other.
+/// Parses `strategy` and returns whether hosts proceed independently.
 fn strategy(notes: &mut Notes, value: &Node) -> bool {
     let name = value.as_str().unwrap_or_default().trim_start_matches("ansible.builtin.");
     match name {
         "linear" | "debug" => false,
         "free" | "host_pinned" => true,
-        // What makes Ansible quicker is not needed here.
+        // Mitogen only speeds up Ansible, so use the equivalent plain strategy.
         name if name.starts_with("mitogen_") => name != "mitogen_linear",
         _ => {
             notes.add(value.finding("the strategies are `linear`, `free` and `host_pinned`"));
@@ -203,8 +203,8 @@ fn order(notes: &mut Notes, value: &Node) -> Order {
         Some("rolling") => Order::Rolling,
         _ => {
             notes.add(value.finding(
-                "`order` is `inventory`, `reverse_inventory`, `sorted`, `reverse_sorted`, `shuffle`, \
-                 or `rolling` for servers one by one",
+                "`order` must be `inventory`, `reverse_inventory`, `sorted`, \
+                     `reverse_sorted`, `shuffle`, or `rolling` for one server at a time",
             ));
             Order::Inventory
         }
@@ -250,7 +250,7 @@ fn serial(notes: &mut Notes, entry: &Entry) -> Vec<Setting<WaveSize>> {
 }
 
 impl WaveSize {
-    /// What a person wrote or a template gave.
+    /// Parses a batch size from a literal or a rendered template.
     pub fn read(value: &Json) -> Option<Self> {
         match value {
             Json::Number(number) => {

@@ -1,6 +1,7 @@
-//! A play as a flat list of steps, and which of them a host runs after a failure.
+//! Flattens a play into a list of steps and tracks which steps a host runs after a failure.
 //!
-//! Blocks are kept as scopes of a step, so that all hosts can walk one list in step.
+//! Blocks are represented as scopes on each step, so that all hosts can execute one list in
+//! lockstep.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -17,7 +18,7 @@ pub struct Program {
     pub steps: Vec<Step>,
     /// For each block, whether it has a `rescue`.
     rescues: Vec<bool>,
-    /// What is included is there, too, as far as it is known.
+    /// Whether included tasks are also listed, where they are known in advance.
     ahead: bool,
 }
 
@@ -26,37 +27,38 @@ pub struct Program {
 pub enum Step {
     /// A task.
     Task(Arc<TaskStep>),
-    /// The end of a section of the play: handlers that were notified run here.
+    /// The end of a section of the play, where notified handlers run.
     Flush,
 }
 
-/// A task with all that it inherits and the blocks it is in.
+/// A task with its inherited keywords and enclosing blocks.
 #[derive(Clone, Debug)]
 pub struct TaskStep {
     /// The task.
     pub task: Task,
-    /// The task's keywords and those of the play and blocks around it.
+    /// The keywords of the task, merged with those of its play and blocks.
     pub inherited: Inherited,
-    /// Its variables, beside those of play and host.
+    /// The task's variables, other than those of the play and the host.
     pub layers: Layers,
-    /// What it knows of where it is written, once somebody has found that out.
+    /// The variables that describe the task's location, computed on first use.
     pub names: OnceLock<Arc<Layer>>,
-    /// What is around an include, without its own keywords: those are for itself.
+    /// For an include, the inherited keywords without its own, which apply only to the include
+    /// itself.
     around: Option<Box<Inherited>>,
-    /// Blocks around it, the outermost first.
+    /// The enclosing blocks, outermost first.
     scopes: Vec<Scope>,
 }
 
-/// Variables of a task by what they win over; a later one of a list wins.
+/// The variables of a task, grouped by precedence. Within a list, later layers take precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Layers {
-    /// Defaults of the roles around it: below the inventory's variables.
+    /// The defaults of the enclosing roles. Inventory variables override them.
     pub defaults: Vec<Arc<Layer>>,
-    /// Variables of these roles: above the play's.
+    /// The variables of the enclosing roles. They override play variables.
     pub roles: Vec<Arc<Layer>>,
-    /// Those of blocks and the task.
+    /// The variables of the blocks and the task.
     pub own: Vec<Arc<Layer>>,
-    /// Parameters of roles and includes: above facts.
+    /// The parameters of roles and includes. They override facts.
     pub params: Vec<Arc<Layer>>,
 }
 
@@ -71,22 +73,22 @@ enum Section {
     Body,
     Rescue,
     Always,
-    /// What a task includes: for hosts that entered it.
+    /// Included tasks, which run only on hosts that entered the include.
     Included,
 }
 
 impl TaskStep {
-    /// The role that it belongs to.
+    /// Returns the role that the task belongs to.
     pub fn role(&self) -> Option<&Arc<Role>> {
         self.task.place.role.as_ref()
     }
 
-    /// Its name with that of its role, as Ansible shows it.
+    /// Returns `name` prefixed with the role name, as Ansible shows it.
     pub fn full_name(&self, name: &str) -> String {
         self.role().map_or_else(|| name.to_owned(), |role| format!("{} : {name}", role.name))
     }
 
-    /// Whether this handler has the name `name`, with its role's or without.
+    /// Returns whether this handler is named `name`, with or without its role prefix.
     pub fn is_called(&self, name: &str) -> bool {
         let own = &self.task.name;
         let with =
@@ -94,19 +96,20 @@ impl TaskStep {
         own == name || self.role().is_some_and(|role| with(&role.name) || with(&role.full_name))
     }
 
-    /// Whether this handler runs when `name` is notified.
+    /// Returns whether this handler runs when `name` is notified.
     pub fn answers(&self, name: &str) -> bool {
         self.is_called(name) || self.task.listen.iter().any(|topic| topic == name)
     }
 }
 
 impl Program {
-    /// The steps of all sections of `play`.
+    /// Returns the steps of all sections of `play`.
     pub fn of(play: &Play) -> Self {
         Self::default().with(play)
     }
 
-    /// All that `play` may run, as far as it is known: what is included stands behind its task.
+    /// Returns all steps that `play` may run, as far as they are known. Included tasks follow their
+    /// include.
     pub fn ahead(play: &Play) -> Self {
         Self { ahead: true, ..Self::default() }.with(play)
     }
@@ -121,17 +124,17 @@ impl Program {
         self
     }
 
-    /// Handlers as steps, each with what it inherits from `play`.
+    /// Returns the handlers as steps that inherit from `play`.
     pub fn handlers(play: &Play, items: &[Item]) -> Self {
         let mut program = Self::default();
-        // A handler runs whatever tags the run was begun with.
+        // Handlers run regardless of the tags selected for the run.
         let inherited = Inherited { tags: Vec::new(), ..play.inherited.clone() };
         program.add(items, &inherited, &Layers::default(), &[]);
         program
     }
 
-    /// The names that `notified` stands for: itself, or several with commas between them where no
-    /// handler is called like the whole.
+    /// Returns the handler names in `notified`. It is split at commas unless a handler matches the
+    /// whole string.
     pub fn names_in<'a>(&self, notified: &'a str) -> Vec<&'a str> {
         if !notified.contains(',') || self.tasks().any(|handler| handler.answers(notified)) {
             return vec![notified];
@@ -139,8 +142,8 @@ impl Program {
         notified.split(',').map(str::trim).filter(|name| !name.is_empty()).collect()
     }
 
-    /// Handlers with their places, in the order in which a name is looked for, as Ansible does: the list
-    /// that came last comes first, and each list begins at its beginning.
+    /// Returns the handlers with their indexes in Ansible's lookup order: the most recently added
+    /// list first, and each list from its start.
     pub fn by_precedence(&self) -> Vec<(usize, &Arc<TaskStep>)> {
         let steps = self.steps.iter().enumerate();
         let tasks: Vec<(usize, &Arc<TaskStep>)> = steps
@@ -156,12 +159,12 @@ impl Program {
         lists.concat()
     }
 
-    /// A program of one step of this one.
+    /// Returns a copy of this program that contains only `step`.
     pub fn only(&self, step: &Arc<TaskStep>) -> Self {
         Self { steps: vec![Step::Task(Arc::clone(step))], ..self.clone() }
     }
 
-    /// All tasks, without the flushes.
+    /// Returns all tasks, without the flush steps.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<TaskStep>> {
         self.steps.iter().filter_map(|step| match step {
             Step::Task(task) => Some(task),
@@ -169,8 +172,8 @@ impl Program {
         })
     }
 
-    /// Puts what `step` includes behind place `at`, with `params` for it. Gives the block's number:
-    /// hosts must enter it.
+    /// Inserts the tasks that `step` includes at index `at`, with `params`. Returns the number of
+    /// the new block, which hosts must enter.
     pub fn include(&mut self, at: usize, step: &TaskStep, opened: &Opened, params: Layer) -> usize {
         let block = self.rescues.len();
         self.rescues.push(false);
@@ -178,7 +181,7 @@ impl Program {
         scopes.push(Scope { block, section: Section::Included });
         let mut layers = step.layers.clone();
         let Some(later) = &step.task.later else { return block };
-        // The include's own variables are parameters of what it includes.
+        // The include's own variables become parameters of the included tasks.
         let own = if step.task.inherited.vars.is_empty() { None } else { layers.own.pop() };
         layers.params.extend(own.filter(|_| !matches!(later.from, From::Module(_))));
         layers.params.push(Arc::new(params));
@@ -241,7 +244,7 @@ impl Program {
     }
 }
 
-/// `layers` with the variables of a block or task inside.
+/// Returns `layers` extended with the variables of an inner block or task.
 fn with(layers: &Layers, inner: &Inherited) -> Layers {
     let mut layers = layers.clone();
     if !inner.vars.is_empty() {
@@ -250,11 +253,11 @@ fn with(layers: &Layers, inner: &Inherited) -> Layers {
     layers
 }
 
-/// What failures mean for one host's way through a [`Program`].
+/// The failure state of one host, which determines its path through a [`Program`].
 #[derive(Clone, Debug, Default)]
 pub struct Flow {
     entered: BTreeSet<usize>,
-    /// Directories of roles that ended early.
+    /// The directories of roles that ended early.
     ended_roles: BTreeSet<String>,
     body_failed: BTreeSet<usize>,
     rescue_failed: BTreeSet<usize>,
@@ -262,39 +265,39 @@ pub struct Flow {
     dead: bool,
 }
 
-/// Who takes care of a failure.
+/// The outcome of a task failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caught {
-    /// A block's `rescue` does; the host goes on there.
+    /// A block's `rescue` handles the failure, and the host continues there.
     Rescued,
-    /// Nobody: the host has failed, and only `always` sections are left for it.
+    /// The failure is not rescued: the host has failed and runs only `always` sections.
     Nobody,
 }
 
 impl Flow {
-    /// The host runs what was included as `block`.
+    /// Marks the host as running the included `block`.
     pub fn enter(&mut self, block: usize) {
         self.entered.insert(block);
     }
 
-    /// The host is done with the role of `step`.
+    /// Ends the role of `step` for the host.
     pub fn end_role(&mut self, step: &TaskStep) {
         self.ended_roles.extend(step.role().map(|role| role.path.clone()));
     }
 
-    /// The host has failed for good.
+    /// Returns whether the host has failed permanently.
     pub fn is_dead(&self) -> bool {
         self.dead
     }
 
-    /// The host leaves without running any `always`, as after a lost connection.
+    /// Removes the host without running any `always` section, as after a lost connection.
     pub fn leave(&mut self) {
         self.dead = true;
         self.body_failed.clear();
         self.rescue_failed.clear();
     }
 
-    /// Notes that the task of `step` failed on this host.
+    /// Records that the task of `step` failed on this host.
     pub fn fail(&mut self, program: &Program, step: &TaskStep) -> Caught {
         for scope in step.scopes.iter().rev() {
             match scope.section {
@@ -317,12 +320,12 @@ impl Flow {
         Caught::Nobody
     }
 
-    /// Whether this host runs the task of `step`.
+    /// Returns whether this host runs the task of `step`.
     pub fn runs(&self, step: &TaskStep) -> bool {
         if step.role().is_some_and(|role| self.ended_roles.contains(&role.path)) {
             return false;
         }
-        // An `always` of a block that failed runs whatever became of the blocks around it.
+        // The `always` of a failed block runs regardless of the state of the enclosing blocks.
         let owed = step.scopes.iter().rposition(|scope| {
             scope.section == Section::Always && self.body_failed.contains(&scope.block)
         });

@@ -1,4 +1,5 @@
-//! Roles: a directory of tasks, handlers, variables, files and templates, and the roles it needs.
+//! Loads roles: directories of tasks, handlers, variables, files and templates, and their
+//! dependencies.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use super::types::{Block, Item, Task};
 use super::value::{has_template, is_name};
 use crate::yaml::{Entry, Mark, Node};
 
-/// Which role, and which of its files.
+/// A reference to a role and the files to load from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Wanted {
     name: String,
@@ -21,14 +22,14 @@ pub(super) struct Wanted {
     vars: Option<String>,
     defaults: Option<String>,
     handlers: Option<String>,
-    /// The whole play knows its variables.
+    /// Whether the role's variables are visible to the whole play.
     public: bool,
-    /// Its arguments are not checked.
+    /// Whether to skip argument validation.
     unchecked: bool,
 }
 
 impl Wanted {
-    /// As the arguments of `import_role` and `include_role` say.
+    /// Builds the reference from the arguments of `import_role` or `include_role`.
     pub(super) fn of(args: &Map<String, Json>) -> Self {
         let text = |key: &str| args.get(key).and_then(Json::as_str).map(str::to_owned);
         let flag = |key: &str| match args.get(key) {
@@ -47,7 +48,7 @@ impl Wanted {
         }
     }
 
-    /// Whether no part of it is a template.
+    /// Returns whether no part of the reference is a template.
     pub(super) fn is_known(&self) -> bool {
         let files = [&self.tasks, &self.vars, &self.defaults, &self.handlers];
         !has_template(&self.name) && !files.into_iter().flatten().any(|name| has_template(name))
@@ -61,12 +62,12 @@ impl std::fmt::Display for Wanted {
 }
 
 impl Reader<'_> {
-    /// The roles of a play, or those that a role needs.
+    /// Parses the roles of a play or the dependencies of a role.
     pub(super) fn roles(&mut self, nodes: &[Node]) -> Vec<Item> {
         nodes.iter().filter_map(|node| self.role_entry(node)).collect()
     }
 
-    /// `- name`, or a mapping with keywords and parameters.
+    /// Parses a role entry: `- name`, or a mapping with keywords and parameters.
     fn role_entry(&mut self, node: &Node) -> Option<Item> {
         let mut wanted = Wanted { public: true, ..Wanted::default() };
         let (mut inherited, mut params) = (Inherited::default(), Map::new());
@@ -82,7 +83,7 @@ impl Reader<'_> {
             self.notes.add(node.finding("the role has no name"));
             return None;
         }
-        // Its variables are those of a role's file, but above them.
+        // The entry's variables are role variables that override those in the role's files.
         let vars = std::mem::take(&mut inherited.vars);
         let given =
             format!("{wanted} {params:?} {vars:?} {:?} {:?}", inherited.when, inherited.tags);
@@ -120,7 +121,7 @@ impl Reader<'_> {
             "name" if wanted.name.is_empty() => {
                 wanted.name = self.notes.text("name", &entry.value).text;
             }
-            // Where it is downloaded from does not matter: it is here.
+            // The download source is irrelevant, because the role is already installed.
             "src" if wanted.name.is_empty() => {
                 wanted.name = self.notes.text("src", &entry.value).text;
             }
@@ -134,7 +135,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `import_role`: the role's tasks with the keywords of the import.
+    /// Expands `import_role` to the role's tasks with the import's keywords.
     pub(super) fn import_role(&mut self, task: Task) -> Option<Item> {
         self.import_is_plain(&task);
         let wanted = Wanted { public: true, ..Wanted::of(&task.args) };
@@ -143,21 +144,21 @@ impl Reader<'_> {
         Some(Item::Block(block))
     }
 
-    /// The tasks of a role as a block; its handlers and variables are noted.
+    /// Loads the tasks of a role as a block, and records its handlers and variables.
     pub(super) fn role(&mut self, wanted: &Wanted, mark: &Mark) -> Option<Item> {
         if !wanted.is_known() {
             let message = "the name of a role must not be a template here";
-            self.notes.add(mark.finding(message).hint("include_role takes one"));
+            self.notes.add(mark.finding(message).hint("use include_role for a templated name"));
             return None;
         }
         let Some(path) = self.role_path(&wanted.name) else {
             let message = format!("there is no role `{}`", wanted.name);
-            let hint = "roles are looked for in roles/ beside the playbook and in roles_path";
+            let hint = "roles are searched for in roles/ next to the playbook and in roles_path";
             self.notes.add(mark.finding(message).hint(hint));
             return None;
         };
         if self.within.contains(&wanted.to_string()) {
-            self.notes.add(mark.finding(format!("the role `{}` needs itself", wanted.name)));
+            self.notes.add(mark.finding(format!("the role `{}` depends on itself", wanted.name)));
             return None;
         }
         self.within.push(wanted.to_string());
@@ -187,7 +188,7 @@ impl Reader<'_> {
         self.place = place_of(&outer, &role);
         let known = self.roles.len();
         let mut body = self.roles(&meta.needs);
-        // What the roles say that it needs is known to it, below its own words.
+        // A role sees the variables of its dependencies, but its own take precedence.
         for needed in self.roles.get(known..).unwrap_or_default() {
             let below = |own: &mut Layer, theirs: &Layer| {
                 let mut all = theirs.clone();
@@ -219,7 +220,7 @@ impl Reader<'_> {
         Block { role: Some(role), ..Block::of(mark.clone(), Inherited::default(), body) }
     }
 
-    /// The tasks of a role's file; only `main` need not be there.
+    /// Parses the tasks in a role's file. Only `main` is optional.
     fn tasks_of(&mut self, path: &str, kind: &str, name: Option<&str>, mark: &Mark) -> Vec<Item> {
         let place = join(path, kind);
         if let Some(file) = self.role_file(&place, name.unwrap_or("main")) {
@@ -231,12 +232,12 @@ impl Reader<'_> {
         Vec::new()
     }
 
-    /// Whether the role itself wants to run each time that it is named.
+    /// Returns whether the role sets `allow_duplicates`.
     fn runs_again(&mut self, wanted: &Wanted) -> bool {
         self.role_path(&wanted.name).is_some_and(|path| self.meta(&path).again)
     }
 
-    /// A task that checks what a role is given, where the role says what that must be.
+    /// Returns a task that validates the role's arguments, if the role has an argument spec.
     fn check_of_arguments(
         &mut self,
         wanted: &Wanted,
@@ -266,7 +267,7 @@ impl Reader<'_> {
     }
 }
 
-/// Where the tasks of `role` are, which is named at `outer`.
+/// Returns the location of the tasks of `role`, which is referenced from `outer`.
 fn place_of(outer: &Arc<Place>, role: &Role) -> Arc<Place> {
     Arc::new(Place {
         directory: join(&role.path, "tasks"),

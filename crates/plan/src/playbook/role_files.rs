@@ -1,4 +1,4 @@
-//! The directory of a role: where it is, and what its files say.
+//! Locates the directory of a role and reads its files.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -8,22 +8,22 @@ use super::task::Reader;
 use crate::template::Var;
 use crate::yaml::{Mark, Node};
 
-/// Endings of files of a role, in the order in which they are looked for.
+/// The extensions of role files, in lookup order.
 const ENDINGS: [&str; 4] = ["", ".yml", ".yaml", ".json"];
 
-/// What a role says of itself.
+/// The metadata of a role.
 #[derive(Default)]
 pub(super) struct Meta {
-    /// Roles that run before it.
+    /// The roles that run before this one (`dependencies`).
     pub(super) needs: Vec<Node>,
-    /// It runs each time that it is named.
+    /// Whether the role runs each time that it is listed (`allow_duplicates`).
     pub(super) again: bool,
-    /// What it must be given.
+    /// The role's `argument_specs`.
     pub(super) specs: Option<Node>,
 }
 
 impl Reader<'_> {
-    /// The directory of the role `name`.
+    /// Finds the directory of the role `name`.
     pub(super) fn role_path(&self, name: &str) -> Option<String> {
         let playbook = self.place.chain().last().map(|place| place.directory.clone());
         let playbook = playbook.unwrap_or_default();
@@ -51,7 +51,7 @@ impl Reader<'_> {
         places.into_iter().find(|place| self.source.list(place).is_some())
     }
 
-    /// The file `name` in `directory`, whatever its ending.
+    /// Reads the file `name` in `directory`, trying each extension.
     pub(super) fn role_file(&mut self, directory: &str, name: &str) -> Option<SourceFile> {
         for ending in ENDINGS {
             match self.source.read(&join(directory, &format!("{name}{ending}"))) {
@@ -63,7 +63,7 @@ impl Reader<'_> {
         None
     }
 
-    /// Variables of a role's file, or of all files in a directory of that name.
+    /// Reads the variables in a role's file, or in all files of a directory of that name.
     pub(super) fn variables(&mut self, path: &str, kind: &str, name: &str, mark: &Mark) -> Layer {
         let place = join(path, kind);
         let below = join(&place, name);
@@ -87,7 +87,7 @@ impl Reader<'_> {
         vars
     }
 
-    /// What the role at `path` says of itself.
+    /// Reads the metadata of the role at `path`.
     pub(super) fn meta(&mut self, path: &str) -> Meta {
         let mut meta = Meta::default();
         let place = join(path, "meta");
@@ -112,9 +112,10 @@ impl Reader<'_> {
     }
 }
 
-/// The variables that a file sets.
+/// Parses the variables in a file.
 pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<crate::yaml::Finding>> {
-    // As in Ansible, the last value of a key counts: people cannot mend the roles of others.
+    // As in Ansible, the last value of a duplicate key wins, because users cannot fix third-party
+    // roles.
     let (document, mut findings) = crate::yaml::parse_partial(&file.name, &file.text);
     findings.retain(|finding| !finding.message.starts_with("duplicate key"));
     let document = document.filter(|_| findings.is_empty()).ok_or(findings)?;
@@ -125,7 +126,7 @@ pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<crate::yaml
     }
 }
 
-/// Variables that a person wrote.
+/// Converts user-written variables to a layer of templates.
 pub fn layer(map: &Map<String, Json>) -> Layer {
     map.iter().map(|(name, value)| (name.clone(), Var::Template(value.clone()))).collect()
 }

@@ -1,48 +1,48 @@
-//! Where the files come from that a playbook names.
+//! The source of the files that a playbook references.
 
 use super::place::Place;
 
-/// A file that a playbook names.
+/// A file that a playbook references.
 #[derive(Clone, Debug, Default)]
 pub struct SourceFile {
-    /// Its name as it is shown to a person.
+    /// The name shown to the user.
     pub name: String,
-    /// Its text.
+    /// The content.
     pub text: String,
-    /// Its directory; empty when it is built in.
+    /// The file's directory. Empty for built-in files.
     pub directory: String,
 }
 
-/// Gives out files and lists directories.
+/// Provides files and directory listings to the playbook parser.
 pub trait Source {
-    /// The file `path` of the product's own playbooks, or of the directory that stands for them; an
-    /// error says why not.
+    /// Reads `path` from the built-in playbooks, or from the directory that replaces them.
     fn file(&self, path: &str) -> Result<SourceFile, String>;
 
-    /// The file at `path`, which may be relative to the working directory; nothing when there is none.
+    /// Reads the file at `path`, which may be relative to the working directory. Returns `None` if
+    /// it does not exist.
     fn read(&self, path: &str) -> Result<Option<SourceFile>, String> {
         let _ = path;
         Ok(None)
     }
 
-    /// What is in the directory `path`, by name; nothing when there is none.
+    /// Lists the names in the directory `path`. Returns `None` if it does not exist.
     fn list(&self, path: &str) -> Option<Vec<String>> {
         let _ = path;
         None
     }
 
-    /// Directories of roles beside those of the playbook.
+    /// Returns the role directories to search in addition to the playbook's.
     fn roles(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Directories with `ansible_collections` in them.
+    /// Returns the directories that contain `ansible_collections`.
     fn collections(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// The source of the module `name`, which is not built in, for tasks that are written at `place`; an error
-    /// says why there is none, and what to install.
+    /// Returns the source code of the external module `name` for tasks at `place`. The error
+    /// explains why it was not found and what to install.
     fn module(&self, name: &str, place: &Place) -> Result<String, String> {
         let _ = place;
         Err(format!("`{name}` is not built in"))

@@ -1,4 +1,4 @@
-//! From a tree of YAML to tasks and blocks.
+//! Parses a YAML tree into tasks and blocks.
 
 use std::sync::Arc;
 
@@ -13,31 +13,31 @@ use super::uses::{ModuleDefaults, Use};
 use super::value::{Notes, has_template};
 use crate::yaml::{Entry, Node};
 
-/// Tries after the first when `until` is given and `retries` is not: Ansible's default.
+/// The number of retries when `until` is set and `retries` is not (Ansible's default).
 const RETRIES_DEFAULT: u32 = 3;
 
-/// Seconds between two looks at a task in the background: Ansible's default.
+/// The polling interval for a background task, in seconds (Ansible's default).
 const POLL_SECONDS_DEFAULT: u32 = 15;
 
-/// Reads tasks; keeps what is wrong and which files it is in.
+/// Parses tasks, collecting findings and tracking the files being read.
 pub(super) struct Reader<'a> {
     pub(super) notes: Notes,
     pub(super) source: &'a dyn Source,
-    /// Where the file that is read is.
+    /// The location of the current file.
     pub(super) place: Arc<Place>,
-    /// The files and roles that are being read, each for the one before it.
+    /// The stack of files and roles being read.
     pub(super) within: Vec<String>,
-    /// Arguments that tasks of a module have unless they say otherwise, the innermost last.
+    /// The default arguments of modules, innermost last.
     pub(super) module_defaults: Vec<ModuleDefaults>,
-    /// Collections whose roles can be named without the collection.
+    /// The collections whose roles can be referenced without a prefix.
     pub(super) collections: Vec<String>,
-    /// Handlers of roles that were read.
+    /// The handlers of the roles loaded so far.
     pub(super) handlers: Vec<Item>,
-    /// Roles whose variables the whole play knows.
+    /// The roles whose variables are visible to the whole play.
     pub(super) roles: Vec<Arc<Role>>,
-    /// Roles that the play ran already, with what they were given.
+    /// The roles that the play has already run, with their parameters.
     pub(super) done: Vec<String>,
-    /// What is read may never be reached.
+    /// Whether the current tasks are conditional and may never be reached.
     pub(super) maybe: bool,
 }
 
@@ -57,13 +57,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A list of tasks and blocks.
+    /// Parses a list of tasks and blocks.
     pub(super) fn items(&mut self, node: &Node, what: &str) -> Vec<Item> {
         let nodes = self.notes.seq(node, &format!("`{what}`"));
         nodes.iter().filter_map(|node| self.item(node)).collect()
     }
 
-    /// Notes a key that is not known here.
+    /// Reports an unknown or unsupported key.
     pub(super) fn refuse(&mut self, entry: &Entry, what: &str, key: &str, known: &[&str]) {
         if let Some((_, instead)) = keys::REFUSED.iter().find(|(name, _)| *name == key) {
             self.notes
@@ -122,7 +122,7 @@ impl<'a> Reader<'a> {
         block
     }
 
-    /// Takes in the `module_defaults` of `node`; gives how many there were before.
+    /// Pushes the `module_defaults` of `node` and returns the previous stack length.
     pub(super) fn enter_defaults(&mut self, node: &Node) -> usize {
         let before = self.module_defaults.len();
         if let Some(defaults) = node.entry("module_defaults") {
@@ -182,11 +182,12 @@ impl<'a> Reader<'a> {
             "register" => task.register = Some(self.notes.name(entry)),
             key if keys::is_loop(key) => {
                 if task.loop_.is_some() {
-                    self.notes.add(entry.key_mark.finding("a task has one loop only"));
+                    self.notes.add(entry.key_mark.finding("a task can have only one loop"));
                 }
                 task.loop_ = Some(self.loop_(entry, node.get("loop_control")));
             }
-            // Read with the module, the loop and `async`; without a loop there is nothing to control.
+            // These are parsed with the module, the loop and `async`. Without a loop,
+            // `loop_control` has no effect.
             "loop_control" | "args" | "poll" => {}
             "notify" => task.notify = self.notes.whole_names(entry),
             "listen" => task.listen = self.notes.names(entry),
@@ -209,12 +210,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Conditions on a result; none at all is the same as no keyword.
+    /// Parses conditions on a result. An empty list is the same as no keyword.
     fn judgement(&mut self, entry: &Entry) -> Option<Vec<super::Text>> {
         Some(self.notes.expressions(entry)).filter(|texts| !texts.is_empty())
     }
 
-    /// One of the keywords that plays, blocks and tasks share.
+    /// Parses a keyword that plays, blocks and tasks share.
     pub(super) fn inherited(&mut self, into: &mut Inherited, entry: &Entry) {
         let notes = &mut self.notes;
         let text = |notes: &mut Notes| Some(notes.text(&entry.key, &entry.value));
@@ -243,17 +244,17 @@ impl<'a> Reader<'a> {
                 into.become_method = text(notes);
             }
             "become_method" => {
-                let what = "become_method is `sudo` or `doas`";
+                let what = "become_method must be `sudo` or `doas`";
                 notes.add(entry.value.finding(what));
             }
-            // `module_defaults` and `collections` are read where they begin. The others say how
-            // Ansible's own programs are called.
+            // `module_defaults` and `collections` are parsed when their scope starts. The rest
+            // configure programs that only Ansible runs.
             _ => {}
         }
     }
 }
 
-/// Whether `text` may name a way to become another user.
+/// Returns whether `text` is a supported become method or a template.
 fn is_method(text: &str) -> bool {
     text.contains("{{") || matches!(text.rsplit('.').next(), Some("sudo" | "doas"))
 }

@@ -125,7 +125,7 @@ fn what_is_wrong_is_found_with_its_place_all_at_once() {
         "site.yml:10:7: the task names no module",
         "site.yml:14:7: two modules in one task: `debug` and `fail`",
         "site.yml:15:7: cannot include `other.yml`: no such file",
-        "site.yml:16:3: the play does not say which `hosts` it is for",
+        "site.yml:16:3: the play has no `hosts`",
     ];
     let lines: Vec<_> = error.lines().collect();
     assert_eq!(lines.len(), expected.len(), "{error}");
@@ -164,7 +164,7 @@ fn files_that_import_each_other_are_refused() {
     assert!(error.contains("more than 16 deep"), "{error}");
 }
 
-/// Names of all tasks of the first play, with their roles.
+/// Returns the names of all tasks of the first play, with their roles.
 fn names(playbook: &Playbook) -> Vec<String> {
     let program = Program::ahead(&playbook.plays[0]);
     program.tasks().map(|step| step.full_name(&step.task.name)).collect()
@@ -244,7 +244,8 @@ fn older_forms_mean_the_same() {
     assert_eq!(tasks[4].loop_.as_ref().unwrap().with.as_deref(), Some("dict"));
 }
 
-/// Walks a program, failing at the tasks named so; gives the names of the tasks that ran.
+/// Runs a program in which tasks named `fail…` fail. Returns the names of the tasks that ran and
+/// whether the host failed.
 fn walk(text: &str) -> (Vec<String>, bool) {
     let playbook = read(text).unwrap();
     let program = Program::of(&playbook.plays[0]);

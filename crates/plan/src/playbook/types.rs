@@ -1,4 +1,4 @@
-//! What a playbook is made of.
+//! The types that make up a parsed playbook.
 
 use std::sync::Arc;
 
@@ -10,38 +10,38 @@ use super::uses::ModuleDefaults;
 use crate::modules::Spec;
 use crate::yaml::{Mark, Node};
 
-/// Seconds between tries: Ansible's default.
+/// The delay between retries, in seconds (Ansible's default).
 const DELAY_SECONDS_DEFAULT: u32 = 5;
 
 /// A playbook: plays in order.
 #[derive(Clone, Debug)]
 pub struct Playbook {
-    /// The file's name, as the person gave it.
+    /// The file name as given by the user.
     pub file: String,
     /// The plays.
     pub plays: Vec<Play>,
 }
 
-/// A text from the playbook, with its place; it may hold a template or be an expression.
+/// A string from the playbook with its source position. It may be a template or an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text {
-    /// As written.
+    /// The string as written.
     pub text: String,
-    /// Where.
+    /// The source position.
     pub mark: Mark,
 }
 
-/// A keyword's value, or a template that gives it when it is needed.
+/// A keyword's value, or a template that is evaluated when the value is needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Setting<T> {
-    /// The value.
+    /// A literal value.
     Is(T),
-    /// The template.
+    /// A template.
     Asked(Text),
 }
 
 impl<T: Copy> Setting<T> {
-    /// The value, if it is known without variables.
+    /// Returns the value if it is a literal.
     pub fn known(&self) -> Option<T> {
         match self {
             Self::Is(value) => Some(*value),
@@ -53,122 +53,123 @@ impl<T: Copy> Setting<T> {
 /// Tasks for a set of hosts.
 #[derive(Clone, Debug)]
 pub struct Play {
-    /// Where it begins.
+    /// The source position.
     pub mark: Mark,
-    /// Its name; the host pattern when it has none.
+    /// The name, which defaults to the host pattern.
     pub name: String,
-    /// Pattern of hosts, for example `servers:!server1`.
+    /// The host pattern, for example `servers:!server1`.
     pub hosts: Text,
-    /// In which order the hosts come.
+    /// The order of the hosts.
     pub order: Order,
-    /// Sizes of the waves, each a number or a percentage of the play's hosts; the last one counts
-    /// for all that follow. Empty: one wave.
+    /// The batch sizes, each a number or a percentage of the play's hosts. The last size repeats.
+    /// Empty means a single batch.
     pub serial: Vec<Setting<WaveSize>>,
-    /// More failed hosts than this in a wave end the run for all, in percent.
+    /// The percentage of failed hosts in a batch above which the run ends for all hosts.
     pub max_fail_percentage: Option<Setting<f64>>,
-    /// Whether facts are read; what is not said is up to the run.
+    /// Whether to gather facts. If unset, the runner decides.
     pub gather_facts: Option<Setting<bool>>,
-    /// Handlers run on hosts that failed, too.
+    /// Whether handlers also run on failed hosts.
     pub force_handlers: bool,
-    /// Hosts need not wait for each other.
+    /// Whether hosts proceed without waiting for each other.
     pub free: bool,
-    /// Variables, below those of `vars_files`.
+    /// The play's variables. `vars_files` overrides them.
     pub vars: Map<String, Json>,
-    /// Files with variables, each the first that is there of several.
+    /// The variable files. Each entry lists alternatives, of which the first existing file is used.
     pub vars_files: Vec<Vec<Text>>,
-    /// Variables that a person is asked for.
+    /// The variables that the user is prompted for.
     pub prompts: Vec<Prompt>,
-    /// What the tasks inherit.
+    /// The keywords that the tasks inherit.
     pub inherited: Inherited,
-    /// `pre_tasks`, roles with `tasks`, and `post_tasks`, one after another; handlers run after each.
+    /// The sections in order: `pre_tasks`, roles and `tasks`, and `post_tasks`. Handlers run after
+    /// each.
     pub sections: [Vec<Item>; 3],
-    /// Handlers, those of roles first.
+    /// The handlers, starting with those of roles.
     pub handlers: Vec<Item>,
-    /// Roles whose variables the whole play knows.
+    /// The roles whose variables are visible to the whole play.
     pub roles: Vec<Arc<Role>>,
-    /// Where the playbook is.
+    /// The location of the playbook.
     pub place: Arc<Place>,
 }
 
 /// A variable of `vars_prompt`.
 #[derive(Clone, Debug)]
 pub struct Prompt {
-    /// Where it is written.
+    /// The source position.
     pub mark: Mark,
-    /// Its name.
+    /// The variable name.
     pub name: String,
-    /// What is asked; the name when nothing is said.
+    /// The prompt text, which defaults to the name.
     pub question: Option<String>,
-    /// Its value when nobody gives one.
+    /// The value used if the user enters none.
     pub default: Option<Json>,
-    /// What is typed is not shown.
+    /// Whether the input is hidden.
     pub private: bool,
-    /// It is asked for twice.
+    /// Whether the input must be entered twice.
     pub confirm: bool,
-    /// How it is hashed, as `/etc/shadow` has it: the method and the salt.
+    /// The method and salt for hashing the value in the `/etc/shadow` format.
     pub encrypt: Option<(String, Option<String>)>,
-    /// It is no template, whatever it looks like.
+    /// Whether the value is never treated as a template.
     pub is_unsafe: bool,
 }
 
 /// The order of a play's hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
-    /// That of the inventory.
+    /// Inventory order.
     #[default]
     Inventory,
-    /// The last one first.
+    /// Reverse inventory order.
     ReverseInventory,
-    /// By name.
+    /// Sorted by name.
     Sorted,
-    /// By name, the last one first.
+    /// Sorted by name, in reverse.
     ReverseSorted,
-    /// Any.
+    /// Random order.
     Shuffle,
-    /// For servers that are stopped one after another: decided anew before each wave from how the
-    /// cluster is then; see [`crate::cluster::rolling::order`].
+    /// The order for stopping servers one at a time, recomputed from the cluster's state before
+    /// each batch; see [`crate::cluster::rolling::order`].
     Rolling,
 }
 
-/// Size of a wave.
+/// The size of a `serial` batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum WaveSize {
-    /// So many hosts.
+    /// A number of hosts.
     Hosts(usize),
-    /// So many percent of the play's hosts, at least one host.
+    /// A percentage of the play's hosts, but at least one host.
     Percent(f64),
 }
 
-/// A task, a block, or what becomes tasks when it is reached.
+/// An entry of a task list: a task (possibly an include) or a block.
 #[derive(Clone, Debug)]
 pub enum Item {
     /// One task.
     Task(Box<Task>),
-    /// Several with `rescue` and `always`; an imported file or role is one, too.
+    /// A group of tasks with `rescue` and `always`. An imported file or role is also a block.
     Block(Box<Block>),
 }
 
 /// Tasks that share keywords and fail together.
 #[derive(Clone, Debug)]
 pub struct Block {
-    /// Where it begins.
+    /// The source position.
     pub mark: Mark,
-    /// What its tasks inherit.
+    /// The keywords that the tasks inherit.
     pub inherited: Inherited,
-    /// The role that they belong to, where that begins.
+    /// The role, if this is the outermost block of one.
     pub role: Option<Arc<Role>>,
-    /// Parameters of a role: they win over facts.
+    /// The role's parameters, which override facts.
     pub params: Map<String, Json>,
     /// The tasks.
     pub body: Vec<Item>,
-    /// Run when one of the body failed; then the host has not failed.
+    /// The tasks that run if a task of the body fails. The host then does not count as failed.
     pub rescue: Vec<Item>,
-    /// Run in any case.
+    /// The tasks that always run.
     pub always: Vec<Item>,
 }
 
 impl Block {
-    /// A block of `body` with nothing else.
+    /// Creates a block that has only a `body`.
     pub(super) fn of(mark: Mark, inherited: Inherited, body: Vec<Item>) -> Self {
         Self {
             mark,
@@ -182,50 +183,50 @@ impl Block {
     }
 }
 
-/// One use of a module.
+/// One invocation of a module.
 #[derive(Clone, Debug)]
 pub struct Task {
-    /// Where it begins.
+    /// The source position.
     pub mark: Mark,
-    /// Its name (may hold a template); the module's when it has none.
+    /// The name, which may be a template. Defaults to the module name.
     pub name: String,
     /// The module.
     pub module: &'static Spec,
-    /// Its arguments, templates not yet rendered.
+    /// The unrendered arguments.
     pub args: Map<String, Json>,
-    /// A template that gives more arguments; those of [`Self::args`] win.
+    /// A template that supplies more arguments. [`Self::args`] takes precedence.
     pub more_args: Option<Text>,
-    /// Keywords that blocks and plays have, too.
+    /// The keywords shared with blocks and plays.
     pub inherited: Inherited,
-    /// Variable for the result.
+    /// The variable that receives the result.
     pub register: Option<String>,
-    /// Repeat for each item.
+    /// The loop, if any.
     pub loop_: Option<Loop>,
-    /// Handlers to run when it changed something.
+    /// The handlers to run if the task changed something.
     pub notify: Vec<String>,
-    /// Other names a handler answers to.
+    /// The additional topics that a handler listens to.
     pub listen: Vec<String>,
-    /// Tries after the first when `until` is not yet true or the module failed.
+    /// The number of retries while `until` is false or the module fails.
     pub retries: Option<Setting<u32>>,
-    /// Seconds between tries.
+    /// The delay between retries, in seconds.
     pub delay: Setting<u32>,
-    /// All must be true of the result, else it is tried again.
+    /// The conditions that the result must meet, or the task is retried.
     pub until: Vec<Text>,
-    /// When given, says whether something changed.
+    /// Conditions that override whether the task changed something.
     pub changed_when: Option<Vec<Text>>,
-    /// When given, says whether it failed.
+    /// Conditions that override whether the task failed.
     pub failed_when: Option<Vec<Text>>,
-    /// Seconds after which it is given up while the run goes on (`async`), and how often it is asked
-    /// (`poll`); 0 is never.
+    /// The time limit of a background task (`async`) and its polling interval (`poll`), in seconds.
+    /// 0 means never.
     pub background: Option<(Setting<u32>, Setting<u32>)>,
-    /// Where it is written.
+    /// The location of the task.
     pub place: Arc<Place>,
-    /// It stands for tasks that are known when it is reached.
+    /// The include that this task expands to when it is reached, if any.
     pub later: Option<Arc<Later>>,
 }
 
 impl Task {
-    /// A task without keywords of its own.
+    /// Creates a task with default keywords.
     pub(super) fn plain(
         mark: Mark,
         name: String,
@@ -257,63 +258,63 @@ impl Task {
     }
 }
 
-/// Tasks that are read or chosen when a host comes to them.
+/// An include, whose tasks are loaded or selected when a host reaches it.
 #[derive(Clone, Debug)]
 pub struct Later {
-    /// What it takes them from.
+    /// The source of the tasks.
     pub from: From,
-    /// What they inherit (`apply`).
+    /// The keywords that the included tasks inherit (`apply`).
     pub apply: Inherited,
-    /// What can be read before, because its name has no template; what is wrong with it counts only
-    /// for who comes here.
+    /// The tasks parsed in advance, if the name is not a template. An error affects only the hosts
+    /// that reach the include.
     pub ahead: Option<Result<Opened, String>>,
-    /// What was said around it for all tasks of a module.
+    /// The `module_defaults` in effect at the include.
     pub(super) module_defaults: Vec<ModuleDefaults>,
-    /// Collections whose roles can be named without the collection.
+    /// The collections whose roles can be referenced without a prefix.
     pub(super) collections: Vec<String>,
 }
 
-/// Where tasks come from that are known later.
+/// The source of the tasks of a dynamic include.
 #[derive(Clone, Debug, PartialEq)]
 pub enum From {
-    /// A file of tasks.
+    /// A task file.
     Tasks,
     /// A role.
     Role,
-    /// The task itself, whose module's name is a template.
+    /// The task itself, whose module name is a template.
     Module(Box<Node>),
 }
 
-/// What was read for a [`Later`].
+/// The content loaded for a [`Later`].
 #[derive(Clone, Debug, Default)]
 pub struct Opened {
     /// The tasks.
     pub items: Vec<Item>,
-    /// Handlers that come with them.
+    /// The handlers that come with the tasks.
     pub handlers: Vec<Item>,
-    /// Roles whose variables the play knows from now on.
+    /// The roles whose variables become visible to the play.
     pub roles: Vec<Arc<Role>>,
-    /// Roles that others need and a play runs once, with what they were given.
+    /// The dependency roles that a play runs only once, with their parameters.
     pub once: Vec<String>,
 }
 
-/// The items of a task.
+/// The loop of a task.
 #[derive(Clone, Debug)]
 pub struct Loop {
-    /// A list, or a template that gives one; for a lookup its terms.
+    /// A list, a template that evaluates to one, or the terms of a lookup.
     pub items: Json,
-    /// What makes the list: the word behind `with_`; `loop` takes it as it is.
+    /// The lookup that produces the list: the name after `with_`. `None` for `loop`.
     pub with: Option<String>,
-    /// Name of the item's variable.
+    /// The name of the item variable.
     pub variable: String,
-    /// Name of the variable with its number from 0.
+    /// The name of the 0-based index variable.
     pub index_variable: Option<String>,
-    /// What the report shows instead of the item.
+    /// The label that the report shows instead of the item.
     pub label: Option<Text>,
-    /// `ansible_loop` is wanted.
+    /// Whether to set `ansible_loop`.
     pub extended: bool,
-    /// Seconds between two items.
+    /// The pause between items, in seconds.
     pub pause: Option<Setting<u32>>,
-    /// The loop ends after an item for which they are true.
+    /// The conditions that end the loop after an item.
     pub break_when: Vec<Text>,
 }

@@ -1,4 +1,4 @@
-//! Which module a task uses, in all the forms that Ansible knows, and what it is given.
+//! Parses the module and arguments of a task, in all of Ansible's syntaxes.
 
 use serde_json::{Map, Value as Json};
 
@@ -10,26 +10,26 @@ use super::words;
 use crate::modules::{self, Spec};
 use crate::yaml::{Entry, Mark, Node, Value};
 
-/// Modules whose line is a command.
+/// Modules whose free-form argument is a command.
 const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];
 
-/// Modules of which Ansible does a part on the control machine: their code for hosts is not all.
+/// Modules that Ansible partly implements as action plugins on the control node.
 const HALVES: &[&str] =
     &["assemble", "copy", "fetch", "script", "synchronize", "template", "unarchive", "uri"];
 
-/// A module's name and arguments.
+/// The module that a task invokes, with its raw arguments.
 pub(super) struct Use {
-    /// The task's key that says so: the module, or `action`.
+    /// The task key that names the module: the module name or `action`.
     pub(super) key: String,
-    /// The module's name; it may be a template.
+    /// The module name, which may be a template.
     pub(super) name: String,
     pub(super) mark: Mark,
     pub(super) given: Node,
-    /// It runs on the control machine.
+    /// Whether the task runs on the control node.
     pub(super) local: bool,
 }
 
-/// Arguments by module.
+/// Default arguments by module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ModuleDefaults(Vec<(&'static str, Map<String, Json>)>);
 
@@ -38,7 +38,7 @@ impl ModuleDefaults {
         let mut all = Vec::new();
         for each in notes.map(&entry.value, "`module_defaults`") {
             notes.templates(&each.value);
-            // Groups are of modules that reach clouds; a module that is not known is not used.
+            // Skip action groups, which cover cloud modules, and modules that are not built in.
             if let (Some(module), Json::Object(args)) =
                 (modules::find(&each.key), each.value.to_json())
             {
@@ -54,7 +54,7 @@ impl ModuleDefaults {
 }
 
 impl Reader<'_> {
-    /// The module that a task uses.
+    /// Finds the module that a task invokes.
     pub(super) fn used(&mut self, node: &Node, entries: &[Entry]) -> Option<Use> {
         let uses: Vec<&Entry> = entries.iter().filter(|entry| is_module_key(&entry.key)).collect();
         match uses.as_slice() {
@@ -69,7 +69,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The module called so; a name that is a template stands for itself until it is known.
+    /// Resolves the module by name. A templated name is treated as an include until it is rendered.
     pub(super) fn module(&mut self, used: &Use) -> Option<&'static Spec> {
         let name = if has_template(&used.name) { "include_tasks" } else { &*used.name };
         if let Some(module) = modules::find(name) {
@@ -89,8 +89,8 @@ impl Reader<'_> {
         }
     }
 
-    /// No key is a built-in module. One may be another module; else most likely one is misspelt, or a
-    /// keyword is.
+    /// Handles a task in which no key is a built-in module. A key may name an external module;
+    /// otherwise a module or keyword is probably misspelt.
     fn foreign(&mut self, node: &Node, entries: &[Entry]) -> Option<Use> {
         let Some(entry) = entries.iter().find(|entry| !is_keyword(&entry.key)) else {
             self.notes.add(node.finding("the task names no module"));
@@ -113,11 +113,12 @@ impl Reader<'_> {
         None
     }
 
-    /// The module's arguments: a mapping or a line, with `args` beside it, above the defaults.
+    /// Parses the module's arguments from a mapping or a line, plus `args`, on top of the module
+    /// defaults.
     pub(super) fn args(&mut self, task: &mut Task, used: &Use, beside: Option<&Entry>) {
         self.with_all(task, used, beside);
         let spec = task.module;
-        // The innermost that speak of the module stand for all others.
+        // The innermost defaults for the module replace all outer ones.
         if let Some(defaults) = self.module_defaults.iter().rev().find_map(|it| it.of(spec)) {
             task.args.extend(defaults.clone());
         }
@@ -153,7 +154,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Ansible's own module, where it knows an argument that the built-in one does not.
+    /// Switches to Ansible's Python module if it supports an argument that the built-in module
+    /// lacks.
     fn with_all(&self, task: &mut Task, used: &Use, beside: Option<&Entry>) {
         let args = [Some(&used.given), beside.map(|beside| &beside.value)];
         let entries = args.into_iter().flatten().filter_map(|node| match &node.value {
@@ -167,19 +169,19 @@ impl Reader<'_> {
             return;
         }
         let Ok(source) = self.source.module(spec.name, &self.place) else { return };
-        // Its documentation has a line for each argument.
+        // The module's documentation has a line for each argument.
         let documented = |key: &str| source.lines().any(|line| line.trim() == format!("{key}:"));
         if unknown.all(|entry| documented(&entry.key)) {
             task.module = modules::foreign(spec.name);
         }
     }
 
-    /// Arguments in one line of text.
+    /// Parses arguments given as a single line.
     fn line(&mut self, task: &mut Task, used: &Use, text: &str) {
         let command = COMMANDS.contains(&task.module.name);
         let line = match words::read(text, command) {
             Ok(line) => line,
-            // A shell has quotes of its own.
+            // A shell has its own quoting rules.
             Err(_) if command => words::Line { args: Vec::new(), rest: text.to_owned() },
             Err(why) => return self.notes.add(used.given.finding(why)),
         };
@@ -199,10 +201,11 @@ impl Reader<'_> {
         self.args_from(task, &entries);
     }
 
-    /// A line without arguments in it: a free form, or a template that gives all of them.
+    /// Parses a line without `key=value` pairs: a free-form argument, or a template that supplies
+    /// all arguments.
     fn whole_line(&mut self, task: &mut Task, used: &Use, text: &str) {
         if task.module.free_form.is_some() {
-            // A script is passed on as it is.
+            // Pass a shell script on unchanged.
             let text = if task.module.name == "shell" { text } else { text.trim_end() };
             self.free_form(task, used, text.to_owned());
         } else if has_template(text) {
@@ -235,7 +238,8 @@ impl Reader<'_> {
                 self.notes.templates(&entry.value);
             } else if spec.any_key && !has_template(&entry.key) {
                 self.notes.add(entry.key_mark.finding(format!(
-                    "`{}` is not a variable's name: letters, digits and _ only, no digit first",
+                    "`{}` is not a valid variable name: use letters, digits and _, and do \
+                         not start with a digit",
                     entry.key
                 )));
                 continue;
@@ -298,14 +302,15 @@ fn is_keyword(key: &str) -> bool {
     keys::TASK.contains(&key) || keys::INHERITED.contains(&key) || keys::is_loop(key)
 }
 
-/// A module's name; anything with a dot or a template is meant as one, and so is `action`.
+/// Returns whether `key` names a module. This includes `action` and any key with a dot or a
+/// template.
 fn is_module_key(key: &str) -> bool {
     matches!(key, "action" | "local_action")
         || modules::find(key).is_some()
         || ((key.contains('.') || has_template(key)) && !is_keyword(key))
 }
 
-/// The module that `entry` names: itself, or behind `action` and `local_action`.
+/// Returns the module that `entry` names, directly or through `action` or `local_action`.
 fn use_of(entry: &Entry) -> Use {
     let mut used = Use {
         key: entry.key.to_string(),
@@ -326,7 +331,7 @@ fn use_of(entry: &Entry) -> Use {
                 .clone_into(&mut used.name);
             let rest = entries.iter().filter(|entry| &*entry.key != "module").cloned().collect();
             used.given.value = Value::Map(rest);
-            // The module may be said in one line with its arguments.
+            // The module and its arguments may be given in one line.
             let (name, line) = words::first(&used.name);
             if !line.is_empty() && entries.len() == 1 {
                 used.given.value = Value::String(line);
@@ -343,7 +348,7 @@ fn use_of(entry: &Entry) -> Use {
     used
 }
 
-/// `node`, a task whose module's name is a template, with the name that it turned out to be.
+/// Returns a copy of the task `node` with its templated module name replaced by `name`.
 pub(super) fn named(node: &Node, name: &str) -> Node {
     let mut node = node.clone();
     let Value::Map(entries) = &mut node.value else { return node };

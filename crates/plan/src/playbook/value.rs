@@ -1,4 +1,4 @@
-//! Reading keywords' values: what fits is taken, what does not is a finding.
+//! Parses keyword values, reporting invalid ones as findings.
 
 use serde_json::{Map, Value as Json};
 
@@ -6,8 +6,8 @@ use super::types::{Setting, Text};
 use crate::template::{Engine, TemplateError};
 use crate::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
 
-/// Findings so far; a reader notes one and goes on with a harmless value, so that a person sees
-/// all of them at once.
+/// Collects findings. After an error, parsing continues with a harmless value, so that the user
+/// sees all errors at once.
 #[derive(Default)]
 pub(super) struct Notes {
     pub(super) findings: Vec<Finding>,
@@ -19,7 +19,7 @@ impl Notes {
         self.findings.push(finding);
     }
 
-    /// Notes the texts in `node` that are no well-formed templates.
+    /// Reports the strings in `node` that are malformed templates.
     pub(super) fn templates(&mut self, node: &Node) {
         match &node.value {
             Value::String(text) => self.template(text, &node.mark),
@@ -29,7 +29,7 @@ impl Notes {
         }
     }
 
-    /// Notes the texts in `node` that are no well-formed conditions.
+    /// Reports the strings in `node` that are malformed conditions.
     pub(super) fn conditions(&mut self, node: &Node) {
         match &node.value {
             Value::String(text) => self.condition(text, &node.mark),
@@ -50,7 +50,7 @@ impl Notes {
         }
     }
 
-    /// Notes an unknown key, with the nearest of `known`.
+    /// Reports an unknown key, suggesting the closest of `known`.
     pub(super) fn unknown_key<'a>(
         &mut self,
         entry: &Entry,
@@ -84,7 +84,7 @@ impl Notes {
         }
     }
 
-    /// Yes or no, or a template that says so.
+    /// Parses a boolean or a template that evaluates to one.
     pub(super) fn flag(&mut self, entry: &Entry) -> Setting<bool> {
         let value = match &entry.value.value {
             Value::Bool(value) => Some(*value),
@@ -103,11 +103,11 @@ impl Notes {
         }))
     }
 
-    /// A whole number from 0, or a template that gives one.
+    /// Parses a non-negative integer or a template that evaluates to one.
     pub(super) fn count(&mut self, entry: &Entry) -> Setting<u32> {
         let number = match &entry.value.value {
             Value::Int(value) => u32::try_from(*value).ok(),
-            // Ansible cuts fractions off.
+            // Ansible truncates fractions.
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked")]
             Value::Float(value) if (0.0..=1e9).contains(value) => Some(*value as u32),
             Value::String(text) if has_template(text) => {
@@ -118,7 +118,7 @@ impl Notes {
         };
         Setting::Is(number.unwrap_or_else(|| {
             self.add(entry.value.finding(format!(
-                "`{}` must be a whole number, not below 0, found {}",
+                "`{}` must be a non-negative integer, found {}",
                 entry.key,
                 entry.value.kind()
             )));
@@ -126,14 +126,14 @@ impl Notes {
         }))
     }
 
-    /// A string; numbers are taken as their text.
+    /// Parses a string. Numbers are converted to strings.
     pub(super) fn text(&mut self, what: &str, node: &Node) -> Text {
         let text = match &node.value {
             Value::String(text) => text.clone(),
             Value::Int(value) => value.to_string(),
             Value::Float(value) => value.to_string(),
             _ => {
-                self.add(node.finding(format!("`{what}` must be text, found {}", node.kind())));
+                self.add(node.finding(format!("`{what}` must be a string, found {}", node.kind())));
                 String::new()
             }
         };
@@ -141,7 +141,7 @@ impl Notes {
         Text { text, mark: node.mark.clone() }
     }
 
-    /// One string or a list of them.
+    /// Parses a string or a list of strings.
     pub(super) fn texts(&mut self, entry: &Entry) -> Vec<Text> {
         match &entry.value.value {
             Value::Seq(items) => items.iter().map(|item| self.text(&entry.key, item)).collect(),
@@ -150,12 +150,12 @@ impl Notes {
         }
     }
 
-    /// Names in which a comma may stand.
+    /// Parses names that may contain commas.
     pub(super) fn whole_names(&mut self, entry: &Entry) -> Vec<String> {
         self.texts(entry).into_iter().map(|text| text.text).collect()
     }
 
-    /// Like [`Notes::texts`], for names: a comma divides them, too.
+    /// Like [`Notes::texts`], but also splits the names at commas.
     pub(super) fn names(&mut self, entry: &Entry) -> Vec<String> {
         self.texts(entry)
             .iter()
@@ -165,7 +165,7 @@ impl Notes {
             .collect()
     }
 
-    /// Expressions: one or a list; `yes` and `no` are expressions, too.
+    /// Parses an expression or a list of expressions. Booleans count as expressions.
     pub(super) fn expressions(&mut self, entry: &Entry) -> Vec<Text> {
         let one = |notes: &mut Self, node: &Node| match &node.value {
             Value::Bool(value) => Text { text: value.to_string(), mark: node.mark.clone() },
@@ -183,7 +183,7 @@ impl Notes {
         texts
     }
 
-    /// Variables: a mapping, or a list of them; names must be names.
+    /// Parses variables from a mapping or a list of mappings, validating their names.
     pub(super) fn vars(&mut self, entry: &Entry) -> Map<String, Json> {
         let mut vars = Map::new();
         match &entry.value.value {
@@ -205,14 +205,15 @@ impl Notes {
                 vars.insert(each.key.to_string(), each.value.to_json());
             } else {
                 self.add(each.key_mark.finding(format!(
-                    "`{}` is not a variable's name: letters, digits and _ only, no digit first",
+                    "`{}` is not a valid variable name: use letters, digits and _, and do \
+                         not start with a digit",
                     each.key
                 )));
             }
         }
     }
 
-    /// Environments: a mapping, a template that gives one, or a list of these.
+    /// Parses environments: a mapping, a template that evaluates to one, or a list of these.
     pub(super) fn environment(&mut self, entry: &Entry) -> Vec<Json> {
         self.templates(&entry.value);
         match &entry.value.value {
@@ -230,29 +231,30 @@ impl Notes {
         }
     }
 
-    /// A variable's name.
+    /// Parses a variable name.
     pub(super) fn name(&mut self, entry: &Entry) -> String {
         let text = self.text(&entry.key, &entry.value);
         if !text.text.is_empty() && !is_name(&text.text) {
-            self.add(text.mark.finding(format!("`{}` is not a variable's name", text.text)));
+            self.add(text.mark.finding(format!("`{}` is not a valid variable name", text.text)));
         }
         text.text
     }
 }
 
-/// What is wrong with a template or condition, and in which line of a longer text.
+/// Builds the finding for a malformed template or condition, with the line number if the text has
+/// several lines.
 fn malformed(what: &str, text: &str, mark: &Mark, error: &TemplateError) -> Finding {
     let line = error.line.filter(|_| text.trim_end().contains('\n'));
     let line = line.map(|line| format!(" (line {line} of the text)")).unwrap_or_default();
     mark.finding(format!("bad {what}: {error}{line}"))
 }
 
-/// Whether a text has to be rendered.
+/// Returns whether `text` contains a template.
 pub(super) fn has_template(text: &str) -> bool {
     text.contains("{{") || text.contains("{%")
 }
 
-/// The boolean that a text names.
+/// Parses a string as a boolean.
 fn flag(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "yes" | "true" | "on" | "1" | "y" | "t" => Some(true),

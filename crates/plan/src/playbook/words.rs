@@ -1,8 +1,9 @@
-//! Arguments as one line: `src=a dest="/b c"`, and what is left of it for a command.
+//! Parses inline `key=value` arguments such as `src=a dest="/b c"`, and the remaining free-form
+//! command.
 
 use std::ops::Range;
 
-/// Arguments that a command's line may have beside the command.
+/// The arguments that may appear inline in a command.
 const OF_COMMANDS: &[&str] = &[
     "creates",
     "removes",
@@ -14,14 +15,15 @@ const OF_COMMANDS: &[&str] = &[
     "strip_empty_ends",
 ];
 
-/// Arguments and the rest of a line.
+/// The inline arguments and the rest of a line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) args: Vec<(String, String)>,
     pub(super) rest: String,
 }
 
-/// Takes the `key=value` out of `text`; of a `command`'s line only what is not the command.
+/// Extracts the `key=value` pairs from `text`. For a `command`, only the known arguments are
+/// extracted.
 pub(super) fn read(text: &str, command: bool) -> Result<Line, &'static str> {
     let mut line = Line::default();
     let mut from = 0;
@@ -44,7 +46,7 @@ pub(super) fn read(text: &str, command: bool) -> Result<Line, &'static str> {
     Ok(line)
 }
 
-/// The first word of a line, and what follows it.
+/// Splits a line into its first word and the rest.
 pub(super) fn first(text: &str) -> (String, String) {
     let text = text.trim();
     match split(text).ok().and_then(|words| words.first().cloned()) {
@@ -56,7 +58,7 @@ pub(super) fn first(text: &str) -> (String, String) {
     }
 }
 
-/// Words of `text`. Quotes and the braces of templates keep blanks together.
+/// Splits `text` into words. Whitespace inside quotes or template braces does not split.
 fn split(text: &str) -> Result<Vec<Range<usize>>, &'static str> {
     let mut words = Vec::new();
     let mut start = None;
@@ -89,20 +91,20 @@ fn split(text: &str) -> Result<Vec<Range<usize>>, &'static str> {
         }
     }
     if quote.is_some() || braces > 0 {
-        return Err("a quote or a template's brace is not closed");
+        return Err("unclosed quote or template brace");
     }
     words.extend(start.map(|start| start..text.len()));
     Ok(words)
 }
 
-/// `text` without the quotes around it.
+/// Removes the quotes around `text`.
 fn unquoted(text: &str) -> String {
     let inner =
         ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
     inner.unwrap_or(text).to_owned()
 }
 
-/// `text` with `\n`, `\t` and the like as what they stand for.
+/// Decodes escapes such as `\n` and `\t` in `text`.
 fn plain(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut chars = text.chars();

@@ -1,4 +1,4 @@
-//! Values that ansible-core 2.19 gives for the same texts.
+//! Tests that compare results with those of ansible-core 2.19.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,8 @@ use serde_json::{Map, Value as Json, json};
 use super::*;
 use crate::secret::Secret;
 
-/// A machine with one file, one variable and one plugin; `open` is its vault's word.
+/// A fake control node with one file, one environment variable and one plugin. Its vault decrypts
+/// only `sealed`.
 #[derive(Debug)]
 struct Machine;
 

@@ -1,4 +1,5 @@
-//! Finds the lists and mappings that a template changes, and makes them [`super::growing`] ones.
+//! Finds the lists and mappings that a template mutates and converts them to the types of
+//! [`super::growing`].
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use minijinja::syntax::SyntaxConfig;
 use super::forgiving::GROWING;
 use super::pieces::{Change, Piece, WORDS, changed, closing, operand_start, pieces, rest_of_tag};
 
-/// Python's methods that change their list or mapping.
+/// The Python methods that mutate a list or mapping.
 pub(super) const CHANGING: [&str; 10] = [
     "append",
     "clear",
@@ -22,7 +23,8 @@ pub(super) const CHANGING: [&str; 10] = [
     "update",
 ];
 
-/// `text` in which they may change; nothing when there are none.
+/// Rewrites `text` so that its lists and mappings are mutable. Returns `None` if nothing needs
+/// rewriting.
 pub(super) fn changeable(text: &str, syntax: &SyntaxConfig) -> Option<String> {
     let pieces = pieces(text, false, syntax)?;
     let names = changed_names(&pieces);
@@ -31,7 +33,8 @@ pub(super) fn changeable(text: &str, syntax: &SyntaxConfig) -> Option<String> {
     if names.is_empty() {
         return made;
     }
-    // They may be variables of the playbook. As in Ansible, those change for this template alone.
+    // These may be playbook variables. As in Ansible, mutations are visible only within this
+    // template.
     let (open, close) = syntax.block_delimiters();
     let own = names.iter().map(|name| format!("{open} set {name} = {GROWING}({name}) +{close}"));
     Some(own.chain([made.unwrap_or_else(|| text.to_owned())]).collect())
@@ -44,7 +47,7 @@ fn word<'a>(pieces: &[Piece<'a>], at: usize) -> Option<&'a str> {
     }
 }
 
-/// The variables in which something is changed, and those that a loop takes such a one from.
+/// Returns the variables that are mutated, and those that a loop takes a mutated item from.
 fn changed_names<'a>(pieces: &[Piece<'a>]) -> BTreeSet<&'a str> {
     let owner = |dot: usize| {
         let is_call = matches!(pieces.get(dot)?.token, Token::Dot)
@@ -62,7 +65,8 @@ fn changed_names<'a>(pieces: &[Piece<'a>]) -> BTreeSet<&'a str> {
     names
 }
 
-/// Around what is behind the `=` at `at`, if that is written out, or `set` gives it to one of `names`.
+/// Returns the edits that wrap the value assigned by the `=` at `at`, if it is a literal or if
+/// `set` assigns it to one of `names`.
 fn assigned(
     text: &str,
     pieces: &[Piece<'_>],

@@ -1,13 +1,13 @@
-//! When a value counts as true.
+//! The truthiness of values in conditions.
 
 use minijinja::value::{Value, ValueKind};
 
 use super::error::{ErrorKind, TemplateError};
 
-/// Whether `value` counts as true in a condition.
+/// Returns whether `value` is true in a condition.
 ///
-/// A text that reads like a boolean is refused: Ansible takes `"false"` for true, which nobody
-/// means.
+/// A string that looks like a boolean is rejected: Ansible treats `"false"` as true, which is never
+/// intended.
 pub(super) fn truth(value: &Value) -> Result<bool, TemplateError> {
     match value.kind() {
         ValueKind::Bool | ValueKind::Number | ValueKind::None => Ok(value.is_true()),
@@ -16,7 +16,7 @@ pub(super) fn truth(value: &Value) -> Result<bool, TemplateError> {
             if reads_like_boolean(text) {
                 Err(TemplateError::new(
                     ErrorKind::Other,
-                    "the condition is a text that reads like a boolean; write `| bool` behind it",
+                    "the condition is a string that looks like a boolean; append `| bool`",
                 ))
             } else {
                 Ok(!text.is_empty())
@@ -25,7 +25,7 @@ pub(super) fn truth(value: &Value) -> Result<bool, TemplateError> {
         ValueKind::Seq | ValueKind::Map | ValueKind::Iterable | ValueKind::Bytes => {
             Ok(value.len() != Some(0))
         }
-        _ => Err(TemplateError::new(ErrorKind::Other, "the condition is no plain value")),
+        _ => Err(TemplateError::new(ErrorKind::Other, "the condition is not a plain value")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The environment of templates, and the three things done with it: text, values, conditions.
+//! The template engine, which renders text, evaluates values and tests conditions.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -25,13 +25,13 @@ use super::trust::Trust;
 use super::vars::Vars;
 use crate::yaml::{UNSAFE_KEY, VAULT_KEY};
 
-/// Most instructions that one rendering of one text may take.
+/// The maximum number of instructions for rendering one template.
 const FUEL: u64 = 1_000_000;
 
-/// Longest output of one rendering, in bytes.
+/// The maximum output size of one rendering, in bytes.
 pub const OUTPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What `omit` is: a key whose value becomes this text is left out.
+/// The value of `omit`. A key whose value evaluates to this string is dropped.
 pub const OMIT: &str = "__omit_place_holder__7c1d1f6e";
 
 /// A rendered text.
@@ -39,16 +39,16 @@ pub const OMIT: &str = "__omit_place_holder__7c1d1f6e";
 pub struct Rendered {
     /// The text.
     pub text: String,
-    /// A secret was looked up on the way: the text may hold it.
+    /// Whether a secret was read during rendering, so that the text may contain it.
     pub secret: bool,
 }
 
 /// An evaluated value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Evaluated {
-    /// The value, in the types that the expressions gave.
+    /// The value, with the types that the expressions produced.
     pub value: Json,
-    /// A secret was looked up on the way: the value may hold it.
+    /// Whether a secret was read during evaluation, so that the value may contain it.
     pub secret: bool,
 }
 
@@ -65,14 +65,14 @@ impl Default for Engine {
 }
 
 impl Engine {
-    /// An engine whose templates can not include others.
+    /// Creates an engine whose templates cannot include others.
     pub fn new() -> Self {
         Self { env: Arc::new(environment()) }
     }
 
-    /// An engine whose templates include what `load` gives for a name: `None` when there is no such
-    /// template, an error in words when it can not be read. Names that could leave a directory never
-    /// reach `load`.
+    /// Creates an engine that loads included templates with `load`. The loader returns `None` for a
+    /// missing template and an error message for an unreadable one. Names that could escape a
+    /// directory never reach `load`.
     pub fn with_loader<F>(load: F) -> Self
     where
         F: Fn(&str) -> Result<Option<String>, String> + Send + Sync + 'static,
@@ -93,12 +93,12 @@ impl Engine {
         Self { env: Arc::new(env) }
     }
 
-    /// Renders `text`, a whole file or a part of one. A first line `#jinja2: …` says how it is written.
+    /// Renders `text`, a whole file or a fragment. A first line `#jinja2: …` overrides the syntax.
     pub fn render(&self, text: &str, vars: &Vars) -> Result<Rendered, TemplateError> {
         self.render_as(text, vars, Syntax::default())
     }
 
-    /// Like [`Engine::render`], for a text that is written in another way.
+    /// Like [`Engine::render`], with a custom syntax.
     pub fn render_as(
         &self,
         text: &str,
@@ -131,8 +131,8 @@ impl Engine {
         finish(&scope, Rendered { text, secret: scope.run.is_secret() })
     }
 
-    /// What the lookup `name` gives for `terms`, whose templates are evaluated first: the items of a
-    /// loop `with_NAME`.
+    /// Evaluates the templates in `terms` and runs the lookup `name`, which yields the items of a
+    /// `with_NAME` loop.
     pub fn lookup(
         &self,
         name: &str,
@@ -142,7 +142,7 @@ impl Engine {
         self.lookup_with_trust(name, terms, vars).map(|(evaluated, _)| evaluated)
     }
 
-    /// Like [`Engine::lookup`], and says whether the items are trusted.
+    /// Like [`Engine::lookup`], but also returns whether the items are trusted.
     pub fn lookup_with_trust(
         &self,
         name: &str,
@@ -155,15 +155,15 @@ impl Engine {
         finish(&scope, (evaluated, scope.run.trust()))
     }
 
-    /// Evaluates every text in `value` that is a template. A text that is one expression and nothing
-    /// else (`{{ x }}`) keeps the type of its result, and so does what is in a list or a mapping. A
-    /// key that becomes [`OMIT`] is left out. Keys are no templates.
+    /// Evaluates every template string in `value`. A string that is a single expression (`{{ x }}`)
+    /// keeps the type of its result, also inside lists and mappings. A key whose value becomes
+    /// [`OMIT`] is dropped. Keys are not templated.
     pub fn evaluate(&self, value: &Json, vars: &Vars) -> Result<Evaluated, TemplateError> {
         self.evaluate_with_trust(value, vars).map(|(evaluated, _)| evaluated)
     }
 
-    /// Like [`Engine::evaluate`], and says whether the result is trusted. A caller that evaluates the
-    /// result again, or stores it in a variable, must use this.
+    /// Like [`Engine::evaluate`], but also returns whether the result is trusted. A caller that
+    /// evaluates the result again, or stores it in a variable, must use this method.
     pub fn evaluate_with_trust(
         &self,
         value: &Json,
@@ -174,18 +174,18 @@ impl Engine {
         Ok((evaluated(&scope, &value)?, scope.run.trust()))
     }
 
-    /// Evaluates the expression that the template `text` gives, such as `hostvars['{{ name }}'].port`.
-    /// Untrusted values are only literals in it.
+    /// Evaluates the expression that the template `text` produces, such as
+    /// `hostvars['{{ name }}'].port`. Untrusted values appear in it only as literals.
     pub(crate) fn interpolated(&self, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
         let scope = self.scope(vars);
         evaluated(&scope, &interpolate::evaluate(&scope, text)?)
     }
 
-    /// Whether `expression` holds, as in `when:`; it is written without braces. Where it has some,
-    /// untrusted values between them are only literals in it.
+    /// Returns whether `expression` is true, as in `when:`. It is normally written without braces.
+    /// If it has braces, untrusted values inside them appear only as literals.
     pub fn condition(&self, expression: &str, vars: &Vars) -> Result<bool, TemplateError> {
         let scope = self.scope(vars);
-        // `{{ a }} > {{ b }}` begins and ends like one expression, too.
+        // `{{ a }} > {{ b }}` also starts and ends like a single expression.
         let single = single_expression(expression.trim())
             .filter(|inner| scope.env.compile_expression(inner).is_ok());
         let value = match single {
@@ -199,8 +199,7 @@ impl Engine {
         finish(&scope, truth)
     }
 
-    /// Whether `text` is well formed as a template, whatever its variables are. A text without
-    /// templates is.
+    /// Checks the syntax of the template `text`, without evaluating it. Plain text is always valid.
     pub fn check_text(&self, text: &str) -> Result<(), TemplateError> {
         if !has_template(text) {
             return Ok(());
@@ -211,7 +210,7 @@ impl Engine {
         checked.map_err(|error| TemplateError::from_jinja(&error, false))
     }
 
-    /// Whether `expression` is well formed as a condition, whatever its variables are.
+    /// Checks the syntax of the condition `expression`, without evaluating it.
     pub fn check_condition(&self, expression: &str) -> Result<(), TemplateError> {
         if has_template(expression) {
             return self.check_text(expression);
@@ -225,22 +224,23 @@ impl Engine {
     }
 }
 
-/// `text` as it is included: what fails in it cannot be tried again by itself.
+/// Rewrites `text` for inclusion. An included template cannot be retried on its own, so the lenient
+/// rewrites are applied up front.
 pub(super) fn included(text: &str, syntax: &SyntaxConfig) -> String {
     let wanted = Wanted { growing: true, passed: true, ..Wanted::default() };
     let text = respelled(text, syntax).unwrap_or_else(|| text.to_owned());
     forgiving(&text, false, wanted, syntax).unwrap_or(text)
 }
 
-/// Whether `name` stays inside the directory it is looked up in, as far as a name can tell; symbolic
-/// links are the reader's to check.
+/// Returns whether `name` lexically stays inside its lookup directory. The caller must check
+/// symbolic links.
 pub fn is_safe_name(name: &str) -> bool {
     !name.is_empty()
         && !name.contains(['\\', '\0'])
         && name.split('/').all(|part| !part.is_empty() && part != "." && part != "..")
 }
 
-/// Whether a text in `json` has to be rendered or opened.
+/// Returns whether `json` contains a string to render or a tagged value.
 pub(super) fn is_template(json: &Json) -> bool {
     match json {
         Json::String(text) => has_template(text),
@@ -250,11 +250,11 @@ pub(super) fn is_template(json: &Json) -> bool {
     }
 }
 
-/// What a tag of YAML says of a value.
+/// A value with a YAML tag.
 enum Tagged<'a> {
     /// `!vault`: the encrypted text.
     Vault(&'a str),
-    /// `!unsafe`: no template, whatever it looks like.
+    /// `!unsafe`: the value is never treated as a template.
     Unsafe(&'a Json),
 }
 
@@ -271,7 +271,7 @@ fn has_template(text: &str) -> bool {
     text.contains("{{") || text.contains("{%") || text.contains("{#")
 }
 
-/// `json` with its templates evaluated. An undefined part is an error.
+/// Evaluates the templates in `json`. An undefined part is an error.
 pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, TemplateError> {
     match json {
         Json::String(text) if has_template(text) => {
@@ -282,7 +282,7 @@ pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, Templat
                     let value = evaluate_expression(scope, inner)?;
                     let plain = to_json(&value).map_err(|error| scope.run.explain(&error))?;
                     Ok(match plain {
-                        // A text keeps the end of its line, as in Ansible; another value has none.
+                        // As in Ansible, a string keeps its trailing newline. Other types drop it.
                         Json::String(plain) if text.ends_with('\n') && !plain.ends_with('\n') => {
                             Value::from(plain + "\n")
                         }
@@ -326,7 +326,8 @@ pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, Templat
     }
 }
 
-/// What is between the braces of a text that is one expression, but for the end of its line.
+/// Returns the expression inside the braces if `text` is a single expression, ignoring a trailing
+/// newline.
 fn single_expression(text: &str) -> Option<&str> {
     let text = text.strip_suffix('\n').unwrap_or(text);
     let inner = text.strip_prefix("{{")?.strip_suffix("}}")?;
@@ -334,13 +335,13 @@ fn single_expression(text: &str) -> Option<&str> {
     Some(inner.strip_suffix('-').unwrap_or(inner).trim())
 }
 
-/// What `expression` gives. An undefined result is an error.
+/// Evaluates `expression`. An undefined result is an error.
 pub(super) fn evaluate_expression(scope: &Scope, expression: &str) -> Result<Value, TemplateError> {
     let value = tried_again(scope, expression, true, |scope, text| {
         evaluate_once(scope, text, Value::from_object(scope.clone()))
     })?;
     if value.kind() == ValueKind::Undefined {
-        // Printing it makes the engine say which part of the expression is undefined.
+        // Printing the value makes the engine report which part of the expression is undefined.
         render_text(scope, &format!("{{{{ {expression} }}}}"))?;
         return Err(TemplateError::new(
             ErrorKind::Undefined,
@@ -350,8 +351,8 @@ pub(super) fn evaluate_expression(scope: &Scope, expression: &str) -> Result<Val
     Ok(value)
 }
 
-/// What `expression` gives with `names` above the variables of `scope`; undefined where something in it
-/// is.
+/// Evaluates `expression` with `names` overriding the variables of `scope`. Returns undefined if
+/// any part of it is undefined.
 pub(super) fn attempt(
     scope: &Scope,
     expression: &str,
@@ -368,8 +369,8 @@ pub(super) fn attempt(
     }
 }
 
-/// Does `work` with `text`. Where that fails for want of a plugin that the project has, or of words that
-/// forgive, it is done again with them.
+/// Runs `work` on `text`. If it fails because a project plugin is not loaded or a lenient rewrite
+/// is needed, retries with the plugin or the rewrite.
 fn tried_again<T>(
     scope: &Scope,
     text: &str,
@@ -392,12 +393,12 @@ fn tried_again<T>(
         let before = forgiven.map(|(wanted, _)| wanted);
         let mut wanted = before.unwrap_or_default();
         wanted.times |= says("- operator");
-        wanted.growing |= says("does not change here");
+        wanted.growing |= says("cannot be mutated here");
         let is_undefined = error.kind == ErrorKind::Undefined;
         wanted.passed |= is_undefined && before.is_some();
         let is_forgivable = is_undefined || says("% operator");
         if before == Some(wanted) || (!is_forgivable && wanted == Wanted::default()) {
-            // What was passed on has lost its name.
+            // A propagated undefined value has lost its name, so prefer the earlier error.
             return Err(named.filter(|_| is_undefined && !says("`")).unwrap_or(error));
         }
         let again = forgiving(text, is_expression, wanted, scope.env.syntax()).or_else(|| {
@@ -411,7 +412,7 @@ fn tried_again<T>(
     }
 }
 
-/// `text` with the line ends that Jinja makes of all others.
+/// Normalizes the line endings of `text` as Jinja does.
 pub(super) fn with_plain_ends(text: &str) -> Cow<'_, str> {
     if text.contains('\r') {
         text.replace("\r\n", "\n").replace('\r', "\n").into()
@@ -434,11 +435,12 @@ pub(super) fn render_text(scope: &Scope, text: &str) -> Result<String, TemplateE
 }
 
 thread_local! {
-    /// The first values that the template of this thread shows.
+    /// The first values that this thread's current template prints.
     static SHOWN: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What `text` comes to. A value that is all it shows keeps its type: `{% if a %}{{ list }}{% endif %}`.
+/// Renders `text` to a value. If the output is a single value, it keeps its type:
+/// `{% if a %}{{ list }}{% endif %}`.
 fn render_value(scope: &Scope, text: &str) -> Result<Value, TemplateError> {
     let outer = SHOWN.take();
     let rendered = render_once(scope, without_end(text));
@@ -454,13 +456,13 @@ fn render_value(scope: &Scope, text: &str) -> Result<Value, TemplateError> {
     Ok(Value::from(rendered))
 }
 
-/// `text` as Jinja renders it for Ansible, without its last line's end; [`with_ends`] is for afterwards.
+/// Strips the final newline of `text`, as Jinja does for Ansible. [`with_ends`] restores it after
+/// rendering.
 pub fn without_end(text: &str) -> &str {
     text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text)
 }
 
-/// What `text` came to with the ends of lines that a statement at its end takes away: Ansible gives them
-/// back.
+/// Restores the trailing newlines of `text` that rendering removed, as Ansible does.
 pub fn with_ends(text: &str, mut rendered: String) -> String {
     let ends = |text: &str| text.len() - text.trim_end_matches('\n').len();
     let missing = ends(text).saturating_sub(ends(&rendered));
@@ -499,12 +501,12 @@ fn evaluated(scope: &Scope, value: &Value) -> Result<Evaluated, TemplateError> {
     finish(scope, Evaluated { value, secret: scope.run.is_secret() })
 }
 
-/// `result`, unless something failed that a template tried to hide.
+/// Returns `result`, unless a failure occurred that the template tried to suppress.
 fn finish<T>(scope: &Scope, result: T) -> Result<T, TemplateError> {
     scope.run.failure().map_or(Ok(result), Err)
 }
 
-/// Takes [`OUTPUT_BYTES_MAX`] bytes and refuses more.
+/// A writer that accepts at most [`OUTPUT_BYTES_MAX`] bytes.
 struct LimitedOutput(Vec<u8>);
 
 impl LimitedOutput {
@@ -530,9 +532,10 @@ fn environment() -> Environment<'static> {
     let mut env = Environment::new();
     env.set_undefined_behavior(UndefinedBehavior::Strict);
     env.set_fuel(Some(FUEL));
-    // By default the engine escapes by file name; `x.yaml` would be filled in as JSON.
+    // By default the engine escapes by file name, so values in `x.yaml` would be rendered as JSON.
     env.set_auto_escape_callback(|_| AutoEscape::None);
-    // So that errors name what is undefined. What else it gathers is never printed.
+    // Debug mode makes errors name the undefined value. The other data that it collects is never
+    // printed.
     env.set_debug(true);
     let syntax = SyntaxConfig::builder().trim_blocks(true).keep_trailing_newline(true).build();
     if let Ok(syntax) = syntax {
@@ -549,7 +552,7 @@ fn environment() -> Environment<'static> {
         if value.is_none() {
             return Ok(());
         }
-        // Nor does it know tuples: they are lists.
+        // Ansible has no tuples either: they print as lists.
         let plain = matches!(value.kind(), ValueKind::Seq).then(|| to_json(value).ok()).flatten();
         let plain = plain.map(|plain| from_json(&plain));
         minijinja::escape_formatter(out, state, plain.as_ref().unwrap_or(value))

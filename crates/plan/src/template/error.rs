@@ -1,39 +1,40 @@
-//! Why a template could not be rendered.
+//! Template errors.
 
 use minijinja::ErrorKind as Jinja;
 
-/// What kind of failure it is, for those who act on it.
+/// The category of a template error, for callers that handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     /// A variable or an attribute is not defined.
     Undefined,
-    /// It depends on a result that is not known yet ([`super::Var::Unknown`]).
+    /// The template depends on a result that is not known yet ([`super::Var::Unknown`]).
     NotYetKnown,
-    /// It is no template.
+    /// The template has a syntax error.
     Syntax,
     /// Anything else: a wrong type, an unknown filter, a limit.
     Other,
 }
 
-/// Why a template could not be rendered. Holds no secret.
+/// An error from rendering a template. Never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct TemplateError {
-    /// What kind of failure it is.
+    /// The category of the error.
     pub kind: ErrorKind,
-    /// Line in the rendered text, from 1.
+    /// The 1-based line in the template.
     pub line: Option<usize>,
-    /// What and why, lower case, without a full stop.
+    /// The description, in lower case and without a final period.
     pub message: String,
 }
 
 impl TemplateError {
-    /// A failure without a line.
+    /// Creates an error without a line number.
     pub(super) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, line: None, message: message.into() }
     }
 
-    /// From the engine's error; `secret` leaves its detail out, which may quote a value.
+    /// Converts a minijinja error. With `secret`, its detail is omitted because it may quote a
+    /// value.
     pub(super) fn from_jinja(error: &minijinja::Error, secret: bool) -> Self {
         let kind = match error.kind() {
             Jinja::UndefinedError => ErrorKind::Undefined,
@@ -41,12 +42,12 @@ impl TemplateError {
             _ => ErrorKind::Other,
         };
         let what = match error.kind() {
-            Jinja::OutOfFuel => "the template runs too long".to_owned(),
+            Jinja::OutOfFuel => "the template exceeds its instruction limit".to_owned(),
             kind => kind.to_string(),
         };
         let is_name = matches!(error.kind(), Jinja::UnknownFilter | Jinja::UnknownTest);
         let message = match error.detail() {
-            // A template's own words and names are no secret; values may be.
+            // A template's own text and names are not secret, but values may be.
             Some(detail) if kind == ErrorKind::Syntax || is_name || !secret => match error.kind() {
                 Jinja::UndefinedError | Jinja::InvalidOperation => detail.to_owned(),
                 _ => format!("{what}: {detail}"),

@@ -1,4 +1,5 @@
-//! A template in a file of a playbook or role, and the templates that it includes, imports or extends.
+//! Renders the template files of playbooks and roles, and the templates that they include, import
+//! or extend.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,15 +18,15 @@ use super::vars::Var;
 /// A template that was read from a file.
 #[derive(Clone, Copy, Debug)]
 pub struct TemplateFile<'a> {
-    /// What the playbook calls it.
+    /// The name used in the playbook.
     pub name: &'a str,
-    /// Where it was found.
+    /// The resolved path.
     pub path: &'a str,
-    /// What is in it.
+    /// The content.
     pub text: &'a str,
 }
 
-/// What Ansible makes of `file`.
+/// Renders `file` as Ansible does.
 pub(super) fn render(
     mut scope: Scope,
     file: TemplateFile<'_>,
@@ -49,11 +50,11 @@ pub(super) fn render(
     })
 }
 
-/// Has `env` look for templates in the role, beside the playbook, and in `directory`.
+/// Makes `env` load templates from the role, the playbook's directory and `directory`.
 fn load_around(env: &mut Environment<'static>, scope: Scope, directory: String) {
     let Some(outside) = scope.vars.outside().cloned() else { return };
     let syntax = env.syntax().clone();
-    // Two roles may have templates of one name.
+    // Two roles may have templates with the same name.
     env.clear_templates();
     env.set_loader(move |name| {
         if name.split('/').any(|part| part == "..") {

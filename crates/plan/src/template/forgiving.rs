@@ -1,8 +1,9 @@
-//! What Python has and the engine does not, written in its own words: what is missing anywhere in
-//! `a.b.c | default(x)` counts as undefined, not only the last name; `'%d' % n`; the difference of times;
-//! lists that grow.
+//! Rewrites templates to emulate Python behaviour that the engine lacks: a missing part anywhere in
+//! `a.b.c | default(x)` counts as undefined, not only the last name; `'%d' % n`; the difference of
+//! times; mutable lists.
 //!
-//! Each becomes a call of a function of [`super::filters`]. A text is looked at only when it failed.
+//! Each construct becomes a call to a function of [`super::filters`]. A template is rewritten only
+//! after it has failed.
 
 use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
@@ -10,31 +11,31 @@ use minijinja::syntax::SyntaxConfig;
 use super::changeable::{CHANGING, changeable};
 use super::pieces::{Change, Piece, WORDS, changed, operand_end, operand_start, pieces};
 
-/// The function that gives what an expression gives, and undefined where something in it is missing.
+/// The function that evaluates an expression and returns undefined if any part of it is missing.
 pub(super) const ATTEMPT: &str = "_attempt";
 
-/// The function behind `%` on a text.
+/// The function that implements `%` on a string.
 pub(super) const PERCENT: &str = "_percent";
 
-/// The function behind `-` between two times.
+/// The function that implements `-` between two times.
 pub(super) const MINUS: &str = "_minus";
 
-/// The function that makes a list or mapping one that may change.
+/// The function that makes a list or mapping mutable.
 pub(super) const GROWING: &str = "_growing";
 
-/// What a template failed for want of.
+/// The optional rewrites that a failed template needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
     /// The difference of two times.
     pub(super) times: bool,
-    /// Something undefined that is passed on.
+    /// An undefined value that is passed on without being used.
     pub(super) passed: bool,
-    /// A list or mapping that changes.
+    /// The mutation of a list or mapping.
     pub(super) growing: bool,
 }
 
-/// `text`, an expression or a whole template, in words that forgive; nothing when it has none that
-/// could.
+/// Applies the lenient rewrites to `text`, an expression or a whole template. Returns `None` if
+/// none applies.
 pub(super) fn forgiving(
     text: &str,
     is_expression: bool,
@@ -56,8 +57,9 @@ pub(super) fn forgiving(
     changeable(forgiven.as_deref().unwrap_or(text), syntax).or(forgiven)
 }
 
-/// `text`, a template out of a YAML file, with the backslashes of its expressions doubled: YAML has read
-/// them once, and as in Ansible that is all. Statements (`{% … %}`) are left as they are.
+/// Doubles the backslashes in the expressions of `text`, a template from a YAML file. YAML has
+/// already unescaped them, and as in Ansible they are not unescaped again. Statements (`{% … %}`)
+/// are left unchanged.
 pub(super) fn backslashes_kept(text: &str, syntax: &SyntaxConfig) -> Option<String> {
     if !text.contains('\\') {
         return None;
@@ -78,7 +80,7 @@ pub(super) fn backslashes_kept(text: &str, syntax: &SyntaxConfig) -> Option<Stri
     changed(text, changes)
 }
 
-/// The operand of `default`, `defined` or `undefined` that begins at the piece `at`.
+/// Rewrites the operand of a `default`, `defined` or `undefined` that starts at the token `at`.
 fn attempt(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let word = |index: usize| match &pieces.get(index)?.token {
         Token::Ident(word) => Some(*word),
@@ -86,7 +88,7 @@ fn attempt(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     };
     let forgives = match &pieces.get(at)?.token {
         Token::Pipe => {
-            // `ansible.builtin.default` is one, too.
+            // Also match `ansible.builtin.default`.
             let name = if word(at + 1)? == "ansible" { word(at + 5)? } else { word(at + 1)? };
             matches!(name, "default" | "d")
         }
@@ -103,7 +105,8 @@ fn attempt(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     attempted(text, pieces, operand_start(pieces, last)?, last)
 }
 
-/// An argument, or what `set` assigns, behind the piece `at`: it may be undefined as long as nobody uses it.
+/// Rewrites an argument or a `set` value after the token `at`, which may be undefined as long as it
+/// is not used.
 fn passed(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let begins = matches!(pieces.get(at)?.token, Token::ParenOpen | Token::Comma | Token::Assign)
         && matches!(pieces.get(at + 1)?.token, Token::Ident(name) if !WORDS.contains(&name))
@@ -111,14 +114,14 @@ fn passed(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let last = operand_end(pieces, begins.then_some(at + 1)?)?;
     let ends =
         matches!(pieces.get(last + 1)?.token, Token::ParenClose | Token::Comma | Token::BlockEnd);
-    // What changes a list must stay where it is seen.
+    // A call that mutates a list must stay visible to the mutation rewrite.
     let changes =
         |piece: &Piece<'_>| matches!(piece.token, Token::Ident(name) if CHANGING.contains(&name));
     (ends && !pieces.get(at..last)?.iter().any(changes))
         .then(|| attempted(text, pieces, at + 1, last))?
 }
 
-/// The pieces from `first` to `last` as a call of [`ATTEMPT`].
+/// Wraps the tokens from `first` to `last` in a call to [`ATTEMPT`].
 fn attempted(text: &str, pieces: &[Piece<'_>], first: usize, last: usize) -> Option<Change> {
     let (start, end) = (pieces.get(first)?.start, pieces.get(last)?.end);
     let names = names(pieces.get(first..=last)?);
@@ -127,7 +130,7 @@ fn attempted(text: &str, pieces: &[Piece<'_>], first: usize, last: usize) -> Opt
     Some(Change { start, end, text: format!("{ATTEMPT}({source}, {{{}}})", names.join(", ")) })
 }
 
-/// `'…' % operand` or `name % (a, b)`, which begins at the piece `at`.
+/// Rewrites a `'…' % operand` or `name % (a, b)` that starts at the token `at`.
 fn percent(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let format = pieces.get(at)?;
     let has_tuple = || {
@@ -146,7 +149,7 @@ fn percent(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     Some(Change { start: format.start, end: pieces.get(last)?.end, text })
 }
 
-/// `f(…).pop`, whose dot is the piece `at`: the list has no name.
+/// Rewrites `f(…).pop`, where the list has no name. `at` is the index of the dot.
 fn popped(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     let [close, dot, name] = pieces.get(at.checked_sub(1)?..=at + 1)? else { return None };
     let (Token::ParenClose, Token::Dot, Token::Ident("pop")) =
@@ -158,7 +161,7 @@ fn popped(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     Some(Change { start, end, text: format!("{GROWING}({})", text.get(start..end)?) })
 }
 
-/// `operand - operand`, whose minus is the piece `at`.
+/// Rewrites `operand - operand`. `at` is the index of the minus sign.
 fn minus(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     if !matches!(pieces.get(at)?.token, Token::Minus) {
         return None;
@@ -171,7 +174,8 @@ fn minus(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<Change> {
     Some(Change { start, end, text: format!("{MINUS}({left}, {right})") })
 }
 
-/// The variables in `pieces`: names that are no attribute, filter, test or argument's name.
+/// Returns the variables in `pieces`: identifiers that are not attributes, filters, tests or
+/// argument names.
 fn names<'a>(pieces: &[Piece<'a>]) -> Vec<&'a str> {
     let mut found = Vec::new();
     for (at, piece) in pieces.iter().enumerate() {

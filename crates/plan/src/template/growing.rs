@@ -1,4 +1,4 @@
-//! Lists and mappings that a template changes: `{% set found = [] %}{% set _ = found.append(x) %}`.
+//! Mutable lists and mappings for templates: `{% set found = [] %}{% set _ = found.append(x) %}`.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 
 use super::filters::{invalid, items_of, pairs_of};
 
-/// Most items of one list or mapping.
+/// The maximum number of items in a list or mapping.
 const ITEMS_MAX: usize = 1_000_000;
 
-/// Deepest nesting in which something may change.
+/// The maximum depth to which nested values are made mutable.
 const DEPTH_MAX: usize = 16;
 
-/// The same list or mapping, which may change, as may those in it.
+/// Returns a mutable copy of a list or mapping, including the nested ones.
 pub(super) fn growing(value: &Value) -> Result<Value, Error> {
     down_to(value, DEPTH_MAX)
 }
@@ -65,7 +65,7 @@ impl Object for List {
         method: &str,
         args: &[Value],
     ) -> Result<Value, Error> {
-        // What is added may be this very list: it is looked at before the lock is taken.
+        // The added value may be this list itself, so read it before taking the lock.
         let added = match method {
             "append" => vec![growing(from_args::<(&Value,)>(args)?.0)?],
             "extend" => items_of(from_args::<(&Value,)>(args)?.0)?,

@@ -1,38 +1,38 @@
-//! How a template is written: `#jinja2: trim_blocks: False` in its first line, or arguments of the
-//! module `template`.
+//! Template syntax options, from a first line such as `#jinja2: trim_blocks: False` or from
+//! arguments of the `template` module.
 
 use minijinja::syntax::SyntaxConfig;
 
 use super::error::{ErrorKind, TemplateError};
 
-/// The start of the line that says how the rest is to be read.
+/// The prefix of the header line that overrides the syntax.
 const HEADER: &str = "#jinja2:";
 
-/// Marks and habits of a template that are not the usual ones.
+/// Overrides of the default template delimiters and whitespace handling.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Syntax {
-    /// Start and end of statements (`{%`, `%}`).
+    /// The statement delimiters (`{%`, `%}`).
     pub block: (Option<String>, Option<String>),
-    /// Start and end of what is printed (`{{`, `}}`).
+    /// The expression delimiters (`{{`, `}}`).
     pub variable: (Option<String>, Option<String>),
-    /// Start and end of remarks (`{#`, `#}`).
+    /// The comment delimiters (`{#`, `#}`).
     pub comment: (Option<String>, Option<String>),
-    /// The first line break behind a statement is left out.
+    /// Whether the first newline after a statement is removed.
     pub trim_blocks: Option<bool>,
-    /// Blanks before a statement are left out.
+    /// Whether whitespace before a statement is removed.
     pub lstrip_blocks: Option<bool>,
-    /// What lines of the result end with.
+    /// The line ending of the output.
     pub newline: Option<String>,
 }
 
 impl Syntax {
-    /// Sets what Jinja calls `name`.
+    /// Sets the Jinja option `name`.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), TemplateError> {
         let wrong = |what: String| TemplateError::new(ErrorKind::Syntax, what);
         let flag = || match value {
             "True" | "true" | "1" => Ok(Some(true)),
             "False" | "false" | "0" => Ok(Some(false)),
-            _ => Err(wrong(format!("`{name}` must be True or False, it is `{value}`"))),
+            _ => Err(wrong(format!("`{name}` must be True or False, not `{value}`"))),
         };
         let text = || Some(value.to_owned());
         match name {
@@ -48,17 +48,17 @@ impl Syntax {
                 self.newline = Some(value.replace("\\r", "\r").replace("\\n", "\n"));
             }
             "keep_trailing_newline" => {}
-            _ => return Err(wrong(format!("`{name}` is nothing that a template can set"))),
+            _ => return Err(wrong(format!("`{name}` is not a template option"))),
         }
         Ok(())
     }
 
-    /// Whether all is as usual.
+    /// Returns whether no option is overridden.
     pub(super) fn is_usual(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The engine's form.
+    /// Builds the engine's syntax configuration on top of `usual`.
     pub(super) fn config(&self, usual: &SyntaxConfig) -> Result<SyntaxConfig, TemplateError> {
         type Pair = (Option<String>, Option<String>);
         let pair = |own: &Pair, usual: (&str, &str)| {
@@ -80,7 +80,7 @@ impl Syntax {
     }
 }
 
-/// Takes the first line off that says how the rest is to be read, and adds what it says to `syntax`.
+/// Strips the header line from `text` and applies its options to `syntax`.
 pub(super) fn split<'a>(text: &'a str, syntax: &mut Syntax) -> Result<&'a str, TemplateError> {
     let Some(rest) = text.strip_prefix(HEADER) else { return Ok(text) };
     let (line, body) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -88,7 +88,7 @@ pub(super) fn split<'a>(text: &'a str, syntax: &mut Syntax) -> Result<&'a str, T
         let (name, value) = pair.split_once(':').ok_or_else(|| {
             TemplateError::new(
                 ErrorKind::Syntax,
-                format!("`{HEADER}` has `name: value`, not `{}`", pair.trim()),
+                format!("expected `name: value` in `{HEADER}`, found `{}`", pair.trim()),
             )
         })?;
         syntax.set(name.trim(), value.trim().trim_matches(['"', '\'']))?;

@@ -1,7 +1,7 @@
-//! Expressions that contain templates, such as `when: "{{ result.stdout }} > 5"`.
+//! Evaluates expressions that contain templates, such as `when: "{{ result.stdout }} > 5"`.
 //!
-//! Such a text is evaluated twice: the template first, then the expression that it gives. Trusted
-//! values become part of that expression. Untrusted values only ever become literals in it.
+//! Such a string is evaluated twice: first the template, then the expression that it produces.
+//! Trusted values become part of that expression. Untrusted values only ever become literals in it.
 
 use std::fmt::Write as _;
 
@@ -20,11 +20,11 @@ use super::vars::Var;
 /// Surrounds the number of an operand while the rest of the text is rendered.
 const MARKER: char = '\u{f8ff}';
 
-/// Evaluates the expression that the template `text` gives.
+/// Evaluates the expression that the template `text` produces.
 pub(super) fn evaluate(scope: &Scope, text: &str) -> Result<Value, TemplateError> {
     let mut expression = Expression { scope: scope.clone(), source: String::new() };
     if let Some((skeleton, operands)) = split(scope, text) {
-        // `{% if %}` only chooses among the author's texts, whatever its condition reads.
+        // `{% if %}` only selects among text that the author wrote, whatever its condition reads.
         for (index, part) in render_text(scope, &skeleton)?.split(MARKER).enumerate() {
             let operand = part.parse().ok().and_then(|number: usize| operands.get(number));
             if let Some(operand) = operand.filter(|_| index % 2 == 1) {
@@ -41,8 +41,8 @@ pub(super) fn evaluate(scope: &Scope, text: &str) -> Result<Value, TemplateError
     evaluate_expression(&expression.scope, &expression.source)
 }
 
-/// Returns `text` with a marker in the place of each `{{ … }}`, and the expressions that were there.
-/// Returns `None` if `text` has statements other than `if`, which may define names or write output.
+/// Returns `text` with each `{{ … }}` replaced by a marker, and the replaced expressions. Returns
+/// `None` if `text` has statements other than `if`, which may define names or write output.
 fn split<'a>(scope: &Scope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
     if text.contains(MARKER) {
         return None;
@@ -73,7 +73,7 @@ struct Expression {
 }
 
 impl Expression {
-    /// Appends `value`, which the template `origin` gave.
+    /// Appends `value`, the result of the template `origin`.
     fn push(&mut self, value: &Value, trust: Trust, origin: &str) -> Result<(), TemplateError> {
         let text = if value.is_none() { String::new() } else { value.to_string() };
         if trust == Trust::Trusted {
@@ -102,13 +102,14 @@ impl Expression {
 
 fn refusal(origin: &str) -> TemplateError {
     let message = format!(
-        "`{origin}` gives untrusted text, such as a host's output, which is never evaluated as an \
-         expression; use the variable without braces, as in `result.stdout | int > 5`"
+        "`{origin}` produces untrusted text, such as a host's output, which is never \
+             evaluated as an expression; use the variable without braces, as in `result.stdout \
+             | int > 5`"
     );
     TemplateError::new(ErrorKind::Other, message)
 }
 
-/// Whether `source` ends between the quotes of a string literal.
+/// Returns whether `source` ends inside a string literal.
 fn ends_inside_string(source: &str) -> bool {
     let mut open = None;
     let mut chars = source.chars();
@@ -136,7 +137,7 @@ fn push_escaped(source: &mut String, text: &str) {
     }
 }
 
-/// Whether `text` is empty, a decimal number or a boolean.
+/// Returns whether `text` is empty, a decimal number or a boolean.
 fn is_scalar_literal(text: &str) -> bool {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     matches!(text, "" | "true" | "True" | "false" | "False")

@@ -1,4 +1,4 @@
-//! Between the engine's values and JSON.
+//! Conversions between template values and JSON.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use minijinja::value::{Enumerator, Object, Serde, Value, ValueKind};
 use minijinja::{Error, ErrorKind};
 use serde_json::Value as Json;
 
-/// Deepest nesting of a value that a template may give.
+/// The maximum nesting depth of a value that a template produces.
 const DEPTH_MAX: usize = 64;
 
-/// `json` for templates.
+/// Converts `json` to a template value.
 pub(super) fn from_json(json: &Json) -> Value {
     match json {
         Json::Array(items) => Value::from(items.iter().map(from_json).collect::<Vec<_>>()),
@@ -20,7 +20,7 @@ pub(super) fn from_json(json: &Json) -> Value {
     }
 }
 
-/// A mapping of `pairs`, in their order.
+/// Builds a mapping from `pairs`, preserving their order.
 pub(super) fn mapping(pairs: Vec<(&str, Value)>) -> Value {
     let may_be_other = |key: &str| key.parse::<f64>().is_ok() || key.parse::<bool>().is_ok();
     let is_numbered = pairs.iter().any(|(key, _)| may_be_other(key));
@@ -28,7 +28,8 @@ pub(super) fn mapping(pairs: Vec<(&str, Value)>) -> Value {
     if is_numbered { Value::from_object(Numbered(map)) } else { map }
 }
 
-/// A mapping with keys such as `80` or `true`. JSON keeps them as texts; they are found as what they were, too.
+/// A mapping with keys such as `80` or `true`. JSON stores them as strings, but they can also be
+/// looked up by their original type.
 #[derive(Debug)]
 struct Numbered(Value);
 
@@ -43,7 +44,7 @@ impl Object for Numbered {
     }
 }
 
-/// `value` as JSON; an undefined value anywhere in it is an error, and so is nesting without end.
+/// Converts `value` to JSON. An undefined part or excessive nesting is an error.
 pub(super) fn to_json(value: &Value) -> Result<Json, Error> {
     convert(value, DEPTH_MAX)
 }
@@ -76,7 +77,7 @@ fn convert(value: &Value, depth: usize) -> Result<Json, Error> {
             Ok(Json::Object(map))
         }
         ValueKind::Plain | ValueKind::Invalid => {
-            Err(Error::new(ErrorKind::InvalidOperation, "the value is no plain data"))
+            Err(Error::new(ErrorKind::InvalidOperation, "the value is not plain data"))
         }
         ValueKind::Bytes => Ok(Json::String(value.to_string())),
         _ => serde_json::to_value(value)

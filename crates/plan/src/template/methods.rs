@@ -1,4 +1,4 @@
-//! Methods of Python's texts, lists and mappings that `minijinja_contrib` does not have.
+//! Python's string, list and dict methods that `minijinja_contrib` lacks.
 
 use minijinja::value::{Tuple, Value, ValueKind, from_args};
 use minijinja::{Error, ErrorKind, State};
@@ -6,7 +6,7 @@ use minijinja::{Error, ErrorKind, State};
 use super::changeable::CHANGING;
 use super::filters::{invalid, items_of, pairs_of, text_of};
 
-/// Calls `method` of a value of the engine's own.
+/// Calls `method` on one of the engine's built-in values.
 pub(super) fn call(
     state: &mut State<'_, '_>,
     value: &Value,
@@ -113,7 +113,7 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
             let (part,): (&str,) = from_args(args)?;
             let at = text.find(part).and_then(|at| text.get(..at));
             Value::from(
-                at.ok_or_else(|| invalid(format!("`{part}` is not in the text")))?.chars().count(),
+                at.ok_or_else(|| invalid(format!("`{part}` is not in the string")))?.chars().count(),
             )
         }
         "isdecimal" => {
@@ -133,7 +133,7 @@ fn mapping(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> 
     match method {
         "copy" => Ok(Value::from_pairs(pairs_of(value)?)),
         _ if CHANGING.contains(&method) => {
-            Err(invalid("a mapping does not change here; write `| combine(…)`"))
+            Err(invalid("a mapping cannot be mutated here; use `| combine(…)`"))
         }
         "has_key" => {
             let (key,): (&Value,) = from_args(args)?;
@@ -158,7 +158,7 @@ fn list(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
         }
         "copy" => items_of(value).map(Value::from),
         _ if CHANGING.contains(&method) => Err(invalid(format!(
-            "a list does not change here: `.{method}()`; write `+ […]` or a filter"
+            "a list cannot be mutated here with `.{method}()`; use `+ […]` or a filter"
         ))),
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }

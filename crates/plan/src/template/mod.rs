@@ -1,17 +1,17 @@
-//! Text with holes: Ansible's templates on `minijinja`.
+//! Ansible's Jinja templates, implemented on `minijinja`.
 //!
-//! An undefined variable is an error, work and output are limited, and templates can not read
-//! anything but what they are given. Variables whose text has templates are rendered when they are
-//! used ([`Vars`]); what came from a host is never evaluated, and neither is anything made from it
-//! ([`Trust`]). A render that looked a secret up says so.
+//! An undefined variable is an error, work and output are limited, and templates can read only what
+//! they are given. Variables that contain templates are rendered when they are used ([`Vars`]).
+//! Data from a host is never evaluated, and neither is anything derived from it ([`Trust`]). A
+//! result records whether rendering read a secret.
 //!
-//! What a template may want of the machine that renders it (files, the environment, commands, vault
-//! passwords, the time) it asks an [`Outside`], which its variables carry.
+//! Templates access the control node (files, the environment, commands, vault passwords, the time)
+//! through an [`Outside`], which their variables carry.
 //!
-//! A difference from Ansible: a condition that is a text that reads like a boolean is an error, where
-//! Ansible says that it must be a boolean.
+//! One difference from Ansible: a condition that is a string resembling a boolean is an error here,
+//! where Ansible reports that it must be a boolean.
 //!
-//! Knows nothing of files, hosts and playbooks.
+//! Does not depend on files, hosts or playbooks.
 
 mod changeable;
 mod condition;

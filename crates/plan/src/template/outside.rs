@@ -1,5 +1,5 @@
-//! What templates may ask of the machine that renders them. This room only says what; who runs a
-//! playbook gives an [`Outside`] to its variables ([`super::Vars::with_outside`]).
+//! The interface through which templates access the control node. This module only defines it; the
+//! runner attaches an [`Outside`] to the variables ([`super::Vars::with_outside`]).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,37 +9,37 @@ use serde_json::{Map, Value as Json};
 
 use crate::secret::Secret;
 
-/// What a path leads to.
+/// The metadata of a path, after following links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// A plain file.
+    /// Whether it is a regular file.
     pub is_file: bool,
-    /// A directory.
+    /// Whether it is a directory.
     pub is_directory: bool,
-    /// The path itself is a symbolic link.
+    /// Whether the path itself is a symbolic link.
     pub is_link: bool,
-    /// Another file system begins there.
+    /// Whether it is a mount point.
     pub is_mount: bool,
-    /// Device and inode.
+    /// The device and inode numbers.
     pub id: (u64, u64),
 }
 
-/// A request for the lookup `url`.
+/// A request of the `url` lookup.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// The address.
+    /// The URL.
     pub url: String,
-    /// Names and values.
+    /// The header names and values.
     pub headers: Vec<(String, String)>,
-    /// For basic authentication.
+    /// The user name and password for basic authentication.
     pub login: Option<(String, Secret)>,
-    /// Whether the server must show who it is.
+    /// Whether to verify the server's certificate.
     pub check_certificate: bool,
-    /// Seconds.
+    /// The timeout, in seconds.
     pub timeout: u64,
 }
 
-/// What kind of plugin a project has beside its playbook.
+/// The kind of a plugin next to a project's playbook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plugin {
     /// `filter_plugins/`.
@@ -50,74 +50,75 @@ pub enum Plugin {
     Lookup,
 }
 
-/// The control machine, as templates see it. What an implementation leaves out is refused by name.
+/// The control node as templates see it. Operations that an implementation omits fail with a
+/// descriptive error.
 pub trait Outside: fmt::Debug + Send + Sync {
-    /// The text that `ansible-vault` encrypted.
+    /// Decrypts text that `ansible-vault` encrypted.
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String>;
 
-    /// What is in a file; nothing when there is none.
+    /// Reads a file. Returns `None` if it does not exist.
     fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, String> {
         Err(format!("{} cannot be read here", path.display()))
     }
 
-    /// What a path leads to; nothing when that is not there.
+    /// Returns the metadata of a path, or `None` if it does not exist.
     fn look(&self, path: &Path) -> Option<Entry> {
         let _ = path;
         None
     }
 
-    /// The path without symbolic links, as far as it is there.
+    /// Resolves the symbolic links in the existing part of `path`.
     fn real(&self, path: &Path) -> PathBuf {
         path.to_owned()
     }
 
-    /// The paths that a shell's pattern matches.
+    /// Returns the paths that match a shell glob.
     fn glob(&self, pattern: &str) -> Vec<PathBuf> {
         let _ = pattern;
         Vec::new()
     }
 
-    /// Writes a file that only its owner can read, with its directories.
+    /// Writes a file that only its owner can read, creating its directories.
     fn write(&self, path: &Path, text: &str) -> Result<(), String> {
         let _ = text;
         Err(format!("{} cannot be written here", path.display()))
     }
 
-    /// A variable of the environment.
+    /// Returns the value of an environment variable.
     fn environment(&self, name: &str) -> Option<String> {
         let _ = name;
         None
     }
 
-    /// What a shell's command prints. It is an error when the command fails.
+    /// Runs a shell command and returns its output. Fails if the command fails.
     fn run(&self, command: &str) -> Result<String, String> {
         let _ = command;
-        Err("no command can run here".to_owned())
+        Err("commands cannot be run here".to_owned())
     }
 
-    /// What a server answers.
+    /// Sends `request` and returns the response body.
     fn fetch(&self, request: &Request) -> Result<Vec<u8>, String> {
         Err(format!("{} cannot be fetched here", request.url))
     }
 
-    /// Fills `bytes` with random ones.
+    /// Fills `bytes` with random data.
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
         let _ = bytes;
-        Err("there is no randomness here".to_owned())
+        Err("random numbers are not available here".to_owned())
     }
 
-    /// The time, with the offset of this place.
+    /// Returns the current time with the local UTC offset.
     fn now(&self) -> Option<DateTime<FixedOffset>> {
         None
     }
 
-    /// Whether the project, or a collection that is installed, has a plugin of this name.
+    /// Returns whether the project or an installed collection has a plugin with this name.
     fn has_plugin(&self, kind: Plugin, name: &str) -> bool {
         let _ = (kind, name);
         false
     }
 
-    /// What one of them gives.
+    /// Calls a plugin and returns its result.
     fn plugin(
         &self,
         kind: Plugin,

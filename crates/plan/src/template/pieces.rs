@@ -1,9 +1,9 @@
-//! A template as its tokens, and changes to its text.
+//! Tokenizes a template and applies edits to its text.
 
 use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 
-/// Words of the language that are no variables.
+/// The keywords and literals of the language, which are not variables.
 pub(super) const WORDS: [&str; 13] = [
     "true", "false", "none", "True", "False", "None", "not", "and", "or", "in", "is", "if", "else",
 ];
@@ -14,7 +14,7 @@ pub(super) struct Piece<'a> {
     pub(super) end: usize,
 }
 
-/// A part of the text and what stands in its place.
+/// A range of the text and its replacement.
 pub(super) struct Change {
     pub(super) start: usize,
     pub(super) end: usize,
@@ -34,12 +34,13 @@ pub(super) fn pieces<'a>(
         .collect()
 }
 
-/// `text` with the changes made that do not overlap an earlier one; nothing when there is none.
+/// Applies `changes` to `text`, skipping those that overlap an earlier one. Returns `None` if there
+/// are no changes.
 pub(super) fn changed(text: &str, mut changes: Vec<Change>) -> Option<String> {
     if changes.is_empty() {
         return None;
     }
-    // What is inside of another change is dealt with when that is evaluated.
+    // A change inside another one is applied when the outer expression is evaluated.
     changes.sort_by_key(|change| (change.start, std::cmp::Reverse(change.end)));
     let mut out = String::with_capacity(text.len() * 2);
     let mut last = 0;
@@ -55,8 +56,8 @@ pub(super) fn changed(text: &str, mut changes: Vec<Change>) -> Option<String> {
     Some(out)
 }
 
-/// Where the operand begins that ends with the piece `last`: a name, a literal or something in
-/// brackets, with attributes, subscripts, calls and filters behind it.
+/// Returns the start of the operand that ends at the token `last`. An operand is a name, a literal
+/// or a bracketed expression, followed by attributes, subscripts, calls and filters.
 pub(super) fn operand_start(pieces: &[Piece<'_>], last: usize) -> Option<usize> {
     let mut at = last;
     loop {
@@ -81,7 +82,7 @@ pub(super) fn operand_start(pieces: &[Piece<'_>], last: usize) -> Option<usize> 
     }
 }
 
-/// The bracket that the one at `close` belongs to.
+/// Returns the opening bracket that matches the one at `close`.
 fn opening(pieces: &[Piece<'_>], close: usize) -> Option<usize> {
     let mut depth = 0_usize;
     for at in (0..=close).rev() {
@@ -99,7 +100,7 @@ fn opening(pieces: &[Piece<'_>], close: usize) -> Option<usize> {
     None
 }
 
-/// Where the operand ends that begins with the piece `first`.
+/// Returns the end of the operand that starts at the token `first`.
 pub(super) fn operand_end(pieces: &[Piece<'_>], first: usize) -> Option<usize> {
     let mut at = closing(pieces, first)?;
     loop {
@@ -111,7 +112,7 @@ pub(super) fn operand_end(pieces: &[Piece<'_>], first: usize) -> Option<usize> {
     }
 }
 
-/// The piece that closes the bracket at `open`; `open` itself where there is none.
+/// Returns the token that closes the bracket at `open`, or `open` itself if it is not a bracket.
 pub(super) fn closing(pieces: &[Piece<'_>], open: usize) -> Option<usize> {
     let mut depth = 0_usize;
     for (at, piece) in pieces.iter().enumerate().skip(open) {
@@ -130,18 +131,19 @@ pub(super) fn closing(pieces: &[Piece<'_>], open: usize) -> Option<usize> {
 }
 
 impl Piece<'_> {
-    /// `text` stands in its place.
+    /// Returns an edit that replaces this token with `text`.
     pub(super) fn becomes(&self, text: String) -> Change {
         Change { start: self.start, end: self.end, text }
     }
 
-    /// What is written there, with `before` and `behind` it.
+    /// Returns an edit that surrounds this token with `before` and `behind`.
     pub(super) fn between(&self, text: &str, before: &str, behind: &str) -> Change {
         self.becomes([before, text.get(self.start..self.end).unwrap_or_default(), behind].concat())
     }
 }
 
-/// The places from `first` to the end of the tag, that included, which are in no brackets.
+/// Returns the indexes of the tokens outside brackets, from `first` to the end of the tag,
+/// inclusive.
 pub(super) fn rest_of_tag(pieces: &[Piece<'_>], first: usize) -> Vec<usize> {
     let next = |at: &usize| match pieces.get(*at)?.token {
         Token::BlockEnd | Token::VariableEnd => None,

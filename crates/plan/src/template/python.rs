@@ -1,28 +1,29 @@
-//! Values as Python writes them into JSON.
+//! Serializes values to JSON as Python does.
 
 use std::fmt::Write as _;
 
 use serde_json::Value as Json;
 
-/// How the text looks.
+/// JSON formatting options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Looks<'a> {
-    /// What stands between items, and between key and value.
+    /// The item separator and the key separator.
     pub(super) separators: Option<(&'a str, &'a str)>,
-    /// Letters beyond ASCII are escaped.
+    /// Whether to escape non-ASCII characters.
     pub(super) ascii: bool,
-    /// Keys in order.
+    /// Whether to sort keys.
     pub(super) sort_keys: bool,
-    /// Blanks for each level; without them all is on one line.
+    /// The number of spaces per level, or `None` for a single line.
     pub(super) indent: Option<usize>,
 }
 
-/// `value` as Python writes JSON: with a blank behind each comma and colon.
+/// Serializes `value` like Python, with a space after each comma and colon.
 pub fn json_text(value: &Json) -> String {
     json(value, Looks { ascii: true, ..Looks::default() })
 }
 
-/// `value` as a text: a text as it is, a truth as Python writes it, all else as JSON.
+/// Converts `value` to a string: strings unchanged, booleans as Python writes them, and everything
+/// else as JSON.
 pub fn plain_text(value: &Json) -> String {
     match value {
         Json::String(text) => text.clone(),
@@ -32,7 +33,7 @@ pub fn plain_text(value: &Json) -> String {
     }
 }
 
-/// `value` as `json.dumps` writes it: with a blank behind commas and colons.
+/// Serializes `value` like `json.dumps`, by default with a space after commas and colons.
 pub(super) fn json(value: &Json, looks: Looks<'_>) -> String {
     let mut out = String::new();
     write(&mut out, value, looks, 0);
@@ -101,7 +102,7 @@ fn string(out: &mut String, text: &str, ascii: bool) {
             out.push(letter);
         } else {
             for unit in letter.encode_utf16(&mut [0; 2]) {
-                // Writing into a text does not fail.
+                // Writing to a `String` cannot fail.
                 let _ = write!(out, "\\u{unit:04x}");
             }
         }

@@ -1,4 +1,5 @@
-//! What a template sees while it renders: lazy variables, `hostvars`, and the marks a render leaves.
+//! The context of a template while it renders: lazy variables, `hostvars`, and the secrecy and
+//! trust flags of the render.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -19,16 +20,17 @@ use super::pieces::{Piece, pieces};
 use super::trust::Trust;
 use super::vars::{Var, Vars};
 
-/// Most variables that may be in the middle of being rendered for each other.
+/// The maximum nesting depth of variables that refer to each other.
 const NESTING_MAX: usize = 24;
 
-/// A variable of a host; the host is empty outside hosts.
+/// A host name and a variable name. The host name is empty outside a host context.
 type Key = (Arc<str>, String);
 
-/// What one render leaves behind, shared by all scopes it opens.
+/// The state of one render, shared by all its scopes.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// Where a file has marks of its own: the environment of variables, which have the usual ones.
+    /// If a file overrides the syntax, the environment with the default syntax, which variables
+    /// still use.
     pub(super) usual: std::sync::OnceLock<Arc<Environment<'static>>>,
     secret: AtomicBool,
     untrusted: AtomicBool,
@@ -39,38 +41,39 @@ pub(super) struct Run {
 }
 
 thread_local! {
-    /// The scopes that render on this thread with the text that each renders, the innermost last. A macro
-    /// sees only the names that it uses; functions and filters find their way out through this.
+    /// The scopes that are rendering on this thread, each with its source text, innermost last. A
+    /// macro sees only the names that it uses, so functions and filters reach the scope through
+    /// this stack.
     static OPEN: RefCell<Vec<(Scope, String)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The scope that a function or filter of a template is called in.
+/// Returns the scope in which the current function or filter is called.
 pub(super) fn current() -> Result<Scope, Error> {
     OPEN.with_borrow(|open| open.last().map(|(scope, _)| scope.clone())).ok_or_else(|| {
-        Error::new(minijinja::ErrorKind::InvalidOperation, "there are no variables here")
+        Error::new(minijinja::ErrorKind::InvalidOperation, "variables are not available here")
     })
 }
 
-/// The machine that the template may ask.
+/// Returns the current template's access to the control node.
 pub(super) fn outside() -> Result<Arc<dyn Outside>, Error> {
     current()?.vars.outside().cloned().ok_or_else(|| {
-        let why = "files, programs and the network cannot be asked here";
+        let why = "files, commands and the network are not available here";
         Error::new(minijinja::ErrorKind::InvalidOperation, why)
     })
 }
 
 impl Run {
-    /// Forgets why variables counted as undefined: the template is tried in another way.
+    /// Clears the recorded causes of undefined variables before the template is retried.
     pub(super) fn begin_again(&self) {
         self.undefined.lock().clear();
     }
 
-    /// What follows is a secret.
+    /// Marks the result as secret.
     pub(super) fn mark_secret(&self) {
         self.secret.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a secret was looked up.
+    /// Returns whether a secret was read.
     pub(super) fn is_secret(&self) -> bool {
         self.secret.load(Ordering::Relaxed)
     }
@@ -80,18 +83,19 @@ impl Run {
         self.untrusted.store(true, Ordering::Relaxed);
     }
 
-    /// The trust of the result: that of the least trusted thing that was read.
+    /// Returns the trust of the result, which is that of the least trusted value read.
     pub(super) fn trust(&self) -> Trust {
         if self.untrusted.load(Ordering::Relaxed) { Trust::Untrusted } else { Trust::Trusted }
     }
 
-    /// The failure that no template may hide, and why a variable counted as undefined.
+    /// Converts `error`, preferring a recorded failure and adding the reason that a variable was
+    /// undefined.
     pub(super) fn explain(&self, error: &Error) -> TemplateError {
         if let Some(failure) = self.failure.lock().clone() {
             return failure;
         }
         let mut explained = TemplateError::from_jinja(error, self.is_secret());
-        // A filter says in its own words that it got something undefined.
+        // Filters report an undefined input in their own message.
         if (explained.kind == ErrorKind::Undefined || explained.message.contains("undefined"))
             && let Some(cause) = self.undefined.lock().first()
         {
@@ -100,12 +104,12 @@ impl Run {
         explained
     }
 
-    /// The failure that no template may hide.
+    /// Returns the recorded failure, which templates cannot suppress.
     pub(super) fn failure(&self) -> Option<TemplateError> {
         self.failure.lock().clone()
     }
 
-    /// Keeps the first failure and gives the value that carries it through the engine.
+    /// Records the first failure and returns a value that propagates it through the engine.
     fn fail(&self, error: TemplateError) -> Value {
         let value =
             Value::from(Error::new(minijinja::ErrorKind::InvalidOperation, error.message.clone()));
@@ -122,7 +126,7 @@ pub(super) struct Scope {
     pub(super) run: Arc<Run>,
 }
 
-/// Names only: values may be secret.
+/// Prints only names, because values may be secret.
 impl std::fmt::Debug for Scope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.vars.names()).finish()
@@ -130,7 +134,7 @@ impl std::fmt::Debug for Scope {
 }
 
 impl Scope {
-    /// Does `work` for a text, whose functions and filters find this scope.
+    /// Runs `work` with this scope as the current one for the functions and filters in `source`.
     pub(super) fn during<T>(&self, source: &str, work: impl FnOnce() -> T) -> T {
         OPEN.with_borrow_mut(|open| open.push((self.clone(), source.to_owned())));
         let done = work();
@@ -138,7 +142,7 @@ impl Scope {
         done
     }
 
-    /// Does `work` in a run of its own, to learn the trust of its result alone.
+    /// Runs `work` with separate render state, to determine the trust of its result alone.
     pub(super) fn traced<T>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, TemplateError>,
@@ -154,7 +158,8 @@ impl Scope {
         scope.run.failure().map_or(result, Err).map(|value| (value, scope.run.trust()))
     }
 
-    /// Whether `text` is a whole string literal, spelled without escapes, of the text being rendered.
+    /// Returns whether `text` is a complete string literal, without escapes, in the source being
+    /// rendered.
     pub(super) fn is_literal_in_source(text: &str) -> bool {
         let is_it = |piece: &Piece<'_>| matches!(piece.token, Token::Str(own) if own == text);
         OPEN.with_borrow(|open| {
@@ -168,7 +173,7 @@ impl Scope {
         })
     }
 
-    /// The text that `ansible-vault` encrypted; what comes of it is a secret.
+    /// Decrypts an `ansible-vault` value and marks the result as secret.
     pub(super) fn open_vault(&self, encrypted: &str) -> Result<String, TemplateError> {
         self.run.mark_secret();
         let opened = match self.vars.outside() {
@@ -176,7 +181,7 @@ impl Scope {
             None => Err(crate::vault::VaultError::NoPassword.to_string()),
         };
         let failed =
-            |why| TemplateError::new(ErrorKind::Other, format!("an encrypted value: {why}"));
+            |why| TemplateError::new(ErrorKind::Other, format!("cannot decrypt a value: {why}"));
         opened.map(|secret| secret.expose().to_owned()).map_err(failed)
     }
 
@@ -211,7 +216,8 @@ impl Scope {
         }
     }
 
-    /// Renders the lazy variable `name`, once per run; a variable that needs itself is an error.
+    /// Renders the lazy variable `name`, once per render. A variable that refers to itself is an
+    /// error.
     fn render(&self, name: &str, json: &Json) -> Option<Value> {
         let host: Arc<str> = self.vars.host().unwrap_or_default().into();
         let key = (host, name.to_owned());
@@ -242,7 +248,8 @@ impl Scope {
         }
     }
 
-    /// The mapping `name`, which cannot be rendered as a whole because of `error`.
+    /// Returns the mapping `name` for rendering key by key, because `error` prevents rendering it
+    /// as a whole.
     fn in_parts(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
         let map = json.as_object().filter(|map| !map.contains_key(crate::yaml::VAULT_KEY))?.clone();
         let (env, vars, run) =
@@ -266,7 +273,7 @@ impl Scope {
             let circle = names.join(" → ");
             return Some(TemplateError::new(
                 ErrorKind::Other,
-                format!("variable `{}` needs itself: {circle}", key.1),
+                format!("variable `{}` refers to itself: {circle}", key.1),
             ));
         }
         if active.len() >= NESTING_MAX {
@@ -280,19 +287,20 @@ impl Scope {
     }
 }
 
-/// A mapping whose values are rendered one by one: one may need another, or be undefined and never used.
+/// A mapping whose values are rendered individually, since one may refer to another, or be
+/// undefined and unused.
 struct Parts {
     name: String,
     map: serde_json::Map<String, Json>,
-    /// What is wrong with the whole.
+    /// The error from rendering the whole mapping.
     error: TemplateError,
     env: Arc<Environment<'static>>,
     vars: Vars,
-    /// Weak, as the run keeps values.
+    /// A weak reference, because the render state caches values.
     run: std::sync::Weak<Run>,
 }
 
-/// Names only: values may be secret.
+/// Prints only names, because values may be secret.
 impl std::fmt::Debug for Parts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.map.keys()).finish()
@@ -318,7 +326,7 @@ impl Object for Parts {
     }
 }
 
-/// A scope with names of a template above it: what `{% for %}` and `{% set %}` made.
+/// A scope overlaid with a template's local names from `{% for %}` and `{% set %}`.
 #[derive(Debug)]
 struct Named {
     names: Value,
@@ -327,14 +335,14 @@ struct Named {
 
 impl Object for Named {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        // One that is undefined hides a variable of its name, too.
+        // A local name shadows a variable even if it is undefined.
         let is_own = self.names.try_iter().ok()?.any(|name| name == *key);
         if is_own { self.names.get_item(key).ok() } else { self.scope.get_value(key) }
     }
 }
 
 impl Scope {
-    /// What a template sees here that has `names`, too.
+    /// Returns a template context with `names` on top of this scope.
     pub(super) fn with_names(&self, names: &Value) -> Value {
         Value::from_object(Named { names: names.clone(), scope: Arc::new(self.clone()) })
     }
@@ -355,7 +363,7 @@ impl Object for Scope {
 /// `hostvars`: each host's variables, rendered in that host's own scope.
 struct Hosts(Scope);
 
-/// Names only: values may be secret.
+/// Prints only names, because values may be secret.
 impl std::fmt::Debug for Hosts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.0.vars.host_names()).finish()

@@ -1,11 +1,12 @@
-//! What Jinja reads and the engine does not: `{% if a: %}`, and tuples without brackets.
+//! Rewrites Jinja syntax that the engine does not accept: `{% if a: %}`, and tuples without
+//! parentheses.
 
 use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
 
 use super::pieces::{Change, Piece, changed, pieces, rest_of_tag};
 
-/// `text` as the engine reads it; nothing when that is the same.
+/// Rewrites `text` into syntax that the engine accepts. Returns `None` if nothing changes.
 pub(super) fn respelled(text: &str, syntax: &SyntaxConfig) -> Option<String> {
     let pieces = pieces(text, false, syntax)?;
     let colons = pieces.windows(2).filter_map(|pair| match pair {
@@ -18,7 +19,7 @@ pub(super) fn respelled(text: &str, syntax: &SyntaxConfig) -> Option<String> {
     changed(text, colons.chain(tuples.flatten()).collect())
 }
 
-/// Brackets for `{{ a, b }}` and `for … in a, b`, which begin at `at`.
+/// Returns the edits that add brackets to a `{{ a, b }}` or `for … in a, b` starting at `at`.
 fn tuple(text: &str, pieces: &[Piece<'_>], at: usize) -> Option<[Change; 2]> {
     pieces.get(at).filter(|it| matches!(it.token, Token::VariableStart | Token::Ident("for")))?;
     let tag = rest_of_tag(pieces, at).into_iter().filter_map(|at| pieces.get(at));

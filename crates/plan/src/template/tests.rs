@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use super::*;
 use crate::secret::Secret;
 
-/// Variables of every kind that a person and a host may give.
+/// Returns variables of every kind that a user or a host can supply.
 fn vars() -> Vars {
     let text = |text: &str| Var::Template(json!(text));
     let layer = BTreeMap::from([
@@ -158,8 +158,8 @@ fn errors_say_what_and_where() {
         ("{{ dict.q }}", Undefined, "dict.q"),
         ("{{ hole }}", Undefined, "in variable `hole`"),
         ("{{ [hole] }}", Undefined, "in variable `hole`"),
-        ("{{ circle }}", Other, "variable `circle` needs itself: circle → square → circle"),
-        ("{{ circle | default(1) }}", Other, "needs itself"),
+        ("{{ circle }}", Other, "variable `circle` refers to itself: circle → square → circle"),
+        ("{{ circle | default(1) }}", Other, "refers to itself"),
         ("{{ broken }}", Other, "in variable `broken`: unknown filter: filter nosuch is unknown"),
         ("{{ later.rc == 0 }}", NotYetKnown, "`later` is not known yet"),
         ("{{ later | default(0) }}", NotYetKnown, "`later` is not known yet"),
@@ -168,10 +168,10 @@ fn errors_say_what_and_where() {
         (
             "{% for i in range(100000) %}{% for j in range(1000) %}{% endfor %}{% endfor %}",
             Other,
-            "the template runs too long",
+            "the template exceeds its instruction limit",
         ),
         ("{% for i in range(90000) %}{{ 'x' * 1000 }}{% endfor %}", Other, "the output is longer"),
-        ("{{ lookup('file', '/etc/shadow') }}", Other, "cannot be asked here"),
+        ("{{ lookup('file', '/etc/shadow') }}", Other, "are not available here"),
         ("{{ lookup('fil', 'x') }}", Other, "did you mean `file`?"),
         ("{% include '/etc/passwd' %}", Other, "template not found"),
         ("{{ 'a' | regex_search('(x') }}", Other, "bad regular expression"),

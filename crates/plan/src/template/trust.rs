@@ -1,4 +1,4 @@
-//! The difference between what a playbook's author wrote and what came from elsewhere.
+//! Distinguishes text that a playbook's author wrote from data that came from elsewhere.
 
 use serde_json::{Map, Value as Json};
 
@@ -8,9 +8,9 @@ use crate::yaml::UNSAFE_KEY;
 /// Whether a value may be evaluated as code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// The value was made only of text from playbooks, inventories and the command line.
+    /// The value derives only from text in playbooks, inventories and the command line.
     Trusted,
-    /// Data had a part in the value: a result, a fact, a lookup, or text tagged `!unsafe`.
+    /// The value derives in part from data: a result, a fact, a lookup, or text tagged `!unsafe`.
     Untrusted,
 }
 

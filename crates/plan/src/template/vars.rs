@@ -1,4 +1,4 @@
-//! Variables in layers, and what each of them is allowed to become.
+//! Layered variables, with their trust and secrecy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,25 +13,27 @@ use crate::secret::Secret;
 /// A variable.
 #[derive(Clone, PartialEq)]
 pub enum Var {
-    /// Trusted: written by a person. Texts in it may be templates and are rendered when the variable is used.
+    /// A trusted value written by the user. Its strings may be templates, which are rendered when
+    /// the variable is used.
     Template(Json),
-    /// Untrusted data, never evaluated: facts, results, and whatever was made from them.
+    /// Untrusted data that is never evaluated: facts, results, and anything derived from them.
     Plain(Json),
-    /// A secret's text, never rendered; using it marks the output as secret.
+    /// A secret string that is never rendered. Using it marks the output as secret.
     Secret(Secret),
-    /// A value with a secret somewhere in it; using it marks the output as secret.
+    /// A value that contains a secret. Using it marks the output as secret.
     Sensitive {
         /// The value.
         value: Json,
-        /// A person wrote it, so its texts may be templates.
+        /// Whether the user wrote the value, so that its strings may be templates.
         template: bool,
     },
-    /// A result that is not known yet; using it is an error of its own kind.
+    /// A result that is not known yet. Using it causes a distinct kind of error.
     Unknown,
 }
 
 impl Var {
-    /// Data that is never rendered, such as an evaluated value, with what is known of its secrecy.
+    /// Creates a variable that is never rendered, such as an evaluated value, and is secret if
+    /// `secret` is set.
     pub fn data(value: Json, secret: bool) -> Self {
         match value {
             Json::String(text) if secret => Self::Secret(Secret::new(text)),
@@ -40,7 +42,8 @@ impl Var {
         }
     }
 
-    /// An evaluated value, which is never rendered again but keeps the trust of its sources.
+    /// Creates a variable from an evaluated value. It is never rendered again but keeps the trust
+    /// of its sources.
     pub fn derived(value: Json, secret: bool, trust: Trust) -> Self {
         if trust == Trust::Trusted && !secret && !is_template(&value) {
             Self::Template(value)
@@ -49,7 +52,7 @@ impl Var {
         }
     }
 
-    /// Whether the variable's own text is trusted; its templates may still read untrusted data.
+    /// Returns the trust of the variable's own text. Its templates may still read untrusted data.
     pub(super) fn trust(&self) -> Trust {
         match self {
             Self::Template(_) | Self::Sensitive { template: true, .. } => Trust::Trusted,
@@ -59,7 +62,7 @@ impl Var {
         }
     }
 
-    /// Whether using it marks the output as secret.
+    /// Returns whether using the variable marks the output as secret.
     pub fn is_secret(&self) -> bool {
         matches!(self, Self::Secret(_) | Self::Sensitive { .. })
     }
@@ -79,16 +82,17 @@ impl std::fmt::Debug for Var {
 /// The variables of all hosts, for `hostvars`.
 pub type HostVars = BTreeMap<Arc<str>, Vars>;
 
-/// More hosts for `hostvars`, whose variables are made only when a template asks for them.
+/// Additional hosts for `hostvars`, whose variables are built only when a template reads them.
 pub trait OtherHosts: std::fmt::Debug + Send + Sync {
-    /// Their names.
+    /// Returns the host names.
     fn names(&self) -> Vec<&str>;
 
-    /// The variables of one.
+    /// Returns the variables of the host `name`.
     fn vars(&self, name: &str) -> Option<Vars>;
 }
 
-/// The variables of one host or task: layers, of which a later one wins. Cheap to clone.
+/// The variables of one host or task, in layers of which later ones take precedence. Cheap to
+/// clone.
 #[derive(Clone, Debug, Default)]
 pub struct Vars {
     host: Option<Arc<str>>,
@@ -99,39 +103,39 @@ pub struct Vars {
 }
 
 impl Vars {
-    /// No variables, of no host.
+    /// Creates an empty set of variables without a host.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// No variables, of the host `name`.
+    /// Creates an empty set of variables for the host `name`.
     pub fn for_host(name: impl Into<Arc<str>>) -> Self {
         Self { host: Some(name.into()), ..Self::default() }
     }
 
-    /// The host whose variables they are.
+    /// Returns the name of the host that the variables belong to.
     pub fn host(&self) -> Option<&str> {
         self.host.as_deref()
     }
 
-    /// Gives `hostvars` to templates.
+    /// Sets the hosts that templates see as `hostvars`.
     pub fn with_hosts(mut self, hosts: Arc<HostVars>) -> Self {
         self.hosts = Some(hosts);
         self
     }
 
-    /// The hosts behind `hostvars`.
+    /// Returns the hosts in `hostvars`.
     pub fn hosts(&self) -> Option<&Arc<HostVars>> {
         self.hosts.as_ref()
     }
 
-    /// Gives `hostvars` those of `others` that it does not have.
+    /// Adds the hosts of `others` that are not already in `hostvars`.
     pub fn with_others(mut self, others: Option<Arc<dyn OtherHosts>>) -> Self {
         self.others = others;
         self
     }
 
-    /// The variables of the host `name` in `hostvars`, with the same `hostvars` as these.
+    /// Returns the variables of the host `name` in `hostvars`, sharing these `hostvars`.
     pub(super) fn of_host(&self, name: &str) -> Option<Self> {
         let known = self.hosts.as_ref()?.get(name).cloned();
         let vars = known.or_else(|| self.others.as_ref()?.vars(name))?;
@@ -139,24 +143,24 @@ impl Vars {
         Some(Self { hosts: self.hosts.clone(), others: self.others.clone(), outside, ..vars })
     }
 
-    /// The names in `hostvars`, sorted.
+    /// Returns the sorted host names in `hostvars`.
     pub(super) fn host_names(&self) -> BTreeSet<&str> {
         let known = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(AsRef::as_ref);
         known.chain(self.others.iter().flat_map(|others| others.names())).collect()
     }
 
-    /// Lets templates ask the machine that renders them.
+    /// Gives templates access to the control node.
     pub fn with_outside(mut self, outside: Option<Arc<dyn Outside>>) -> Self {
         self.outside = outside;
         self
     }
 
-    /// The machine that templates may ask.
+    /// Returns the templates' access to the control node.
     pub fn outside(&self) -> Option<&Arc<dyn Outside>> {
         self.outside.as_ref()
     }
 
-    /// Puts `layer` above the others.
+    /// Adds `layer` with the highest precedence.
     pub fn push(&mut self, layer: impl Into<Arc<BTreeMap<String, Var>>>) {
         let layer = layer.into();
         if !layer.is_empty() {
@@ -164,12 +168,12 @@ impl Vars {
         }
     }
 
-    /// Puts all that `vars` has above the others.
+    /// Adds all layers of `vars` with the highest precedence.
     pub fn push_all(&mut self, vars: &Self) {
         self.layers.extend(vars.layers.iter().cloned());
     }
 
-    /// Puts `layer` below the others.
+    /// Adds `layer` with the lowest precedence.
     pub fn push_below(&mut self, layer: impl Into<Arc<BTreeMap<String, Var>>>) {
         let layer = layer.into();
         if !layer.is_empty() {
@@ -183,7 +187,7 @@ impl Vars {
         self
     }
 
-    /// Sets one variable above all others.
+    /// Sets one variable with the highest precedence.
     pub fn set(&mut self, name: impl Into<String>, var: Var) {
         match self.layers.last_mut().and_then(Arc::get_mut) {
             Some(layer) => {
@@ -193,12 +197,12 @@ impl Vars {
         }
     }
 
-    /// The variable `name` as the highest layer has it.
+    /// Returns the variable `name` from the highest layer that defines it.
     pub fn get(&self, name: &str) -> Option<&Var> {
         self.layers.iter().rev().find_map(|layer| layer.get(name))
     }
 
-    /// All names, sorted, each once.
+    /// Returns all names, sorted and without duplicates.
     pub fn names(&self) -> Vec<&str> {
         let mut names: Vec<_> =
             self.layers.iter().flat_map(|layer| layer.keys().map(String::as_str)).collect();
@@ -207,7 +211,7 @@ impl Vars {
         names
     }
 
-    /// All variables as the highest layers have them, by name.
+    /// Iterates over the effective variables in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Var)> {
         self.names().into_iter().filter_map(|name| Some((name, self.get(name)?)))
     }

@@ -1,16 +1,16 @@
-//! Comparing versions as Ansible's `version` test does.
+//! Compares versions as Ansible's `version` test does.
 
 use std::cmp::Ordering;
 
-/// A part of a loose version: numbers count as numbers and stand above letters.
+/// A component of a loose version. Numbers compare numerically and sort after letters.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Part<'a> {
     Letters(&'a str),
     Number(u128),
 }
 
-/// Compares loosely: `v1.30.4+k3s2` is cut into numbers and runs of letters, compared in order; the
-/// longer one is greater.
+/// Compares loose versions: `v1.30.4+k3s2` is split into numbers and runs of letters, which are
+/// compared in order. If one is a prefix of the other, the longer is greater.
 pub(super) fn compare_loose(left: &str, right: &str) -> Ordering {
     loose(left).cmp(&loose(right))
 }
@@ -27,7 +27,7 @@ fn parts(text: &str) -> Vec<Part<'_>> {
         .collect()
 }
 
-/// Cuts `k3s1` into `k`, `3`, `s`, `1`.
+/// Splits `k3s1` into `k`, `3`, `s`, `1`.
 fn runs(word: &str) -> impl Iterator<Item = &str> {
     let mut rest = word;
     std::iter::from_fn(move || {
@@ -39,8 +39,8 @@ fn runs(word: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Compares by the rules of semantic versions: build metadata does not count, and a pre-release is
-/// less than its release.
+/// Compares semantic versions: build metadata is ignored, and a pre-release is less than its
+/// release.
 pub(super) fn compare_semantic(left: &str, right: &str) -> Ordering {
     let (left_core, left_pre) = semantic(left);
     let (right_core, right_pre) = semantic(right);
@@ -62,20 +62,21 @@ fn semantic(text: &str) -> (Vec<Part<'_>>, Option<&str>) {
     }
 }
 
-/// Numeric identifiers stand below the others (semver.org, item 11).
+/// Splits a pre-release into sort keys. Numeric identifiers sort before the others (semver.org,
+/// item 11).
 fn identifiers(pre: &str) -> Vec<(bool, u128, &str)> {
     pre.split('.')
         .map(|id| id.parse().map_or((true, 0, id), |number| (false, number, "")))
         .collect()
 }
 
-/// Compares as Python's packages do (PEP 440): `1.0.dev1` < `1.0a1` < `1.0rc1` < `1.0` < `1.0.post1`, and
-/// zeros at the end do not count.
+/// Compares PEP 440 versions: `1.0.dev1` < `1.0a1` < `1.0rc1` < `1.0` < `1.0.post1`. Trailing zeros
+/// are ignored.
 pub(super) fn compare_python(left: &str, right: &str) -> Ordering {
     python(left).cmp(&python(right))
 }
 
-/// Epoch, release, and how far it is from its release: its kind and number.
+/// Parses a PEP 440 version into its epoch, its release, and the kind and number of each suffix.
 fn python(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
     let text = text.trim().to_ascii_lowercase();
     let text = text.strip_prefix('v').unwrap_or(&text);
@@ -104,7 +105,7 @@ fn python(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
         };
         stages.push((kind, number));
     }
-    // What is over is the release itself.
+    // The final stage represents the release itself.
     stages.push((0, 0));
     (epoch.parse().unwrap_or(0), release, stages)
 }

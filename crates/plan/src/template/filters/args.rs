@@ -1,11 +1,11 @@
-//! Arguments of filters, tests and lookups: by place or by name, as Python takes them.
+//! Positional and keyword arguments of filters, tests and lookups, with Python's semantics.
 
 use minijinja::value::{Kwargs, Value, ValueKind};
 use minijinja::{Error, ErrorKind};
 
 use super::invalid;
 
-/// What a filter is given besides its input.
+/// The arguments of a filter, other than its input.
 pub(in crate::template) struct Args {
     placed: std::vec::IntoIter<Value>,
     named: Kwargs,
@@ -16,7 +16,8 @@ impl Args {
         Self { placed: placed.into_iter(), named }
     }
 
-    /// The next argument, which is called `name` and may be undefined.
+    /// Takes the next positional argument, or else the keyword argument `name`. The value may be
+    /// undefined.
     pub(in crate::template) fn any(&mut self, name: &str) -> Result<Option<Value>, Error> {
         match self.placed.next() {
             Some(value) => Ok(Some(value)),
@@ -25,7 +26,8 @@ impl Args {
         }
     }
 
-    /// The next argument, which is called `name`.
+    /// Takes the next positional argument, or else the keyword argument `name`. An undefined value
+    /// is an error.
     pub(in crate::template) fn next(&mut self, name: &str) -> Result<Option<Value>, Error> {
         match self.any(name)? {
             Some(value) if value.is_undefined() => {
@@ -36,23 +38,23 @@ impl Args {
         }
     }
 
-    /// An argument that must be there.
+    /// Takes a required argument.
     pub(in crate::template) fn need(&mut self, name: &str) -> Result<Value, Error> {
         self.next(name)?.ok_or_else(|| invalid(format!("the argument `{name}` is missing")))
     }
 
-    /// A text that must be there.
+    /// Takes a required string argument.
     pub(in crate::template) fn need_text(&mut self, name: &str) -> Result<String, Error> {
         super::text_of(&self.need(name)?)
     }
 
-    /// A text; nothing for `none`.
+    /// Takes an optional string argument. `none` counts as absent.
     pub(in crate::template) fn text(&mut self, name: &str) -> Result<Option<String>, Error> {
         let value = self.next(name)?.filter(|value| !value.is_none());
         value.map(|value| super::text_of(&value)).transpose()
     }
 
-    /// Whether something is wanted.
+    /// Takes a boolean argument with a default.
     pub(in crate::template) fn flag(&mut self, name: &str, usual: bool) -> Result<bool, Error> {
         Ok(self.next(name)?.map_or(usual, |value| match value.as_str() {
             Some(text) => is_yes(text),
@@ -60,7 +62,7 @@ impl Args {
         }))
     }
 
-    /// A whole number; nothing for `none`.
+    /// Takes an optional integer argument. `none` counts as absent.
     pub(in crate::template) fn whole(&mut self, name: &str) -> Result<Option<i64>, Error> {
         let Some(value) = self.next(name)?.filter(|value| !value.is_none()) else {
             return Ok(None);
@@ -69,22 +71,22 @@ impl Args {
             ValueKind::String => value.as_str().and_then(|text| text.trim().parse().ok()),
             _ => value.as_i64(),
         };
-        let wrong = || invalid(format!("the argument `{name}` must be a whole number"));
+        let wrong = || invalid(format!("the argument `{name}` must be an integer"));
         number.map(Some).ok_or_else(wrong)
     }
 
-    /// All arguments by place that are left.
+    /// Takes all remaining positional arguments.
     pub(in crate::template) fn rest(&mut self) -> Vec<Value> {
         self.placed.by_ref().collect()
     }
 
-    /// All arguments by name, for who takes any.
+    /// Returns all keyword arguments, for callers that accept any.
     pub(in crate::template) fn all_named(&self) -> Result<Vec<(String, Value)>, Error> {
         let names: Vec<String> = self.named.args().map(str::to_owned).collect();
         names.into_iter().map(|name| Ok((name.clone(), self.named.get::<Value>(&name)?))).collect()
     }
 
-    /// Nothing may be left.
+    /// Checks that no arguments are left.
     pub(in crate::template) fn end(&mut self) -> Result<(), Error> {
         if self.placed.next().is_some() {
             return Err(Error::from(ErrorKind::TooManyArguments));
@@ -93,7 +95,7 @@ impl Args {
     }
 }
 
-/// Whether a text says yes, as Ansible's `bool` has it.
+/// Returns whether `text` is true according to Ansible's `bool` filter.
 pub(in crate::template) fn is_yes(text: &str) -> bool {
     matches!(text.to_ascii_lowercase().as_str(), "yes" | "on" | "true" | "1")
 }

@@ -1,5 +1,6 @@
-//! `random` and `shuffle`. With a seed they give Python's numbers: playbooks spread cron jobs over the hour and make
-//! salts so, and other numbers would change every host.
+//! The `random` and `shuffle` filters. With a seed they produce the same numbers as Python:
+//! playbooks use them to spread cron jobs over the hour and to derive salts, so different numbers
+//! would change every host.
 
 use minijinja::{Environment, Error, Value};
 use rand_mt::Mt;
@@ -37,11 +38,12 @@ fn random(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(items.get(chosen).cloned().unwrap_or_default())
 }
 
-/// Python's generator for a seed; without one, the system's.
+/// A random number generator: Python's Mersenne Twister if there is a seed, otherwise the system's.
 struct Chance(Option<Mt>);
 
 impl Chance {
-    /// Python makes one long number of a seed, whose words of 32 bits are the key, the lowest first.
+    /// Seeds the generator as Python does: the seed becomes one big integer whose 32-bit words,
+    /// least significant first, are the key.
     fn new(seed: Option<&Value>) -> Result<Self, Error> {
         let Some(seed) = seed.filter(|seed| !seed.is_none()) else { return Ok(Self(None)) };
         let number = if let Some(number) = seed.as_i64() {
@@ -58,7 +60,7 @@ impl Chance {
         Ok(Self(Some(Mt::new_with_key(key))))
     }
 
-    /// A number of 1 to 64 bits.
+    /// Returns a random number of `count` bits (1 to 64).
     fn bits(&mut self, count: u32) -> Result<u64, Error> {
         if count > 32 {
             return Ok(self.bits(32)? | self.bits(count - 32)? << 32);
@@ -71,10 +73,10 @@ impl Chance {
         Ok(u64::from(u32::from_le_bytes(bytes) >> (32 - count)))
     }
 
-    /// A number below `end`.
+    /// Returns a random number below `end`.
     fn below(&mut self, end: usize) -> Result<usize, Error> {
         let highest =
-            end.checked_ilog2().ok_or_else(|| invalid("there is nothing to choose from"))?;
+            end.checked_ilog2().ok_or_else(|| invalid("cannot choose from an empty sequence"))?;
         loop {
             if let Ok(number) = usize::try_from(self.bits(highest + 1)?)
                 && number < end

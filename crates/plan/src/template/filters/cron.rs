@@ -1,4 +1,4 @@
-//! What a schedule means for who waits for it.
+//! The `cron_gap` filter, which computes the longest interval of a cron schedule.
 
 use chrono::{DateTime, TimeDelta, Utc};
 use minijinja::value::Value;
@@ -7,28 +7,28 @@ use minijinja::{Environment, Error};
 use super::{add_filter, invalid, text_of};
 use crate::cluster::snapshots::schedule::Schedule;
 
-/// So many times are looked at: a week of minutes and a little more.
+/// The maximum number of occurrences examined: slightly more than a week of minutes.
 const TIMES: usize = 11_000;
 
-/// And none later than so many days after the first: leap years are in it.
+/// The maximum span examined, in days. It is long enough to include leap years.
 const DAYS: i64 = 9 * 366;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "cron_gap", |schedule, _| gap(&text_of(schedule)?).map(Value::from));
 }
 
-/// The longest time between two times of a schedule, in minutes.
+/// Returns the longest interval between two occurrences of a schedule, in minutes.
 fn gap(schedule: &str) -> Result<i64, Error> {
     let wrong = |why: &str| invalid(format!("`{schedule}` is not a schedule: {why}"));
     let times = Schedule::parse(schedule).map_err(invalid)?;
     let next = |after: &DateTime<Utc>| times.next(after);
-    let first = next(&DateTime::UNIX_EPOCH).ok_or_else(|| wrong("it never comes"))?;
+    let first = next(&DateTime::UNIX_EPOCH).ok_or_else(|| wrong("it never fires"))?;
     let end = first + TimeDelta::days(DAYS);
     let times = std::iter::successors(Some(first), next).take(TIMES).take_while(|time| *time < end);
     let times: Vec<DateTime<Utc>> = times.collect();
     let gaps =
         times.windows(2).filter_map(|pair| Some((*pair.last()? - *pair.first()?).num_minutes()));
-    gaps.max().ok_or_else(|| wrong("it comes only once"))
+    gaps.max().ok_or_else(|| wrong("it fires only once"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Jinja's `cycler`: values in turn.
+//! Jinja's `cycler`, which yields its values in rotation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

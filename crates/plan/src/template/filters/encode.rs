@@ -1,4 +1,4 @@
-//! Filters between values and their encodings.
+//! Filters that encode and decode values.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
@@ -18,7 +18,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
             "utf-8" => text.into_bytes(),
             "utf-16-le" => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             other => {
-                return Err(invalid(format!("no encoding `{other}`; there are utf-8, utf-16-le")));
+                return Err(invalid(format!("unknown encoding `{other}`; use utf-8 or utf-16-le")));
             }
         };
         let safe = args.flag("urlsafe", false)?;
@@ -27,7 +27,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "b64decode", b64decode);
     add_filter(env, "to_json", |value, args| json_text(value, args, false));
     add_filter(env, "to_nice_json", |value, args| json_text(value, args, true));
-    // Jinja's own: keys are in order, and it may stand in HTML.
+    // Jinja's built-in filter sorts keys and is safe to embed in HTML.
     add_filter(env, "tojson", |value, args| {
         let indent = args.whole("indent")?.and_then(|indent| usize::try_from(indent).ok());
         let looks = python::Looks { ascii: true, sort_keys: true, indent, separators: None };
@@ -41,14 +41,14 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "to_yaml", |value, args| yaml_text(value, args, Looks::default()));
     add_filter(env, "to_nice_yaml", |value, args| {
         let looks = Looks { indent: 4, flow: Some(false), ..Looks::default() };
-        // Here the first argument by place is the indent.
+        // For this filter, the first positional argument is the indent.
         let indent = args.whole("indent")?.map_or(looks.indent, small);
         yaml_text(value, args, Looks { indent, ..looks })
     });
     add_filter(env, "from_json", |value, _| {
         let text = text_of(value)?;
         serde_json::from_str(&text).map(|json: Json| from_json(&json)).map_err(|error| {
-            invalid(format!("no JSON: line {}, column {}", error.line(), error.column()))
+            invalid(format!("invalid JSON at line {}, column {}", error.line(), error.column()))
         })
     });
     add_filter(env, "from_yaml", |value, _| match value.as_str() {
@@ -83,13 +83,13 @@ fn b64decode(value: &Value, args: &mut Args) -> Result<Value, Error> {
     } else {
         String::from_utf8(bytes).ok()
     };
-    decoded.map(Value::from).ok_or_else(|| invalid("what is encoded in base64 is no text"))
+    decoded.map(Value::from).ok_or_else(|| invalid("the decoded base64 data is not valid text"))
 }
 
 fn json_text(value: &Value, args: &mut Args, nice: bool) -> Result<Value, Error> {
     let mut looks =
         python::Looks { ascii: true, sort_keys: nice, indent: nice.then_some(4), separators: None };
-    // Only the nicer one has an argument by place.
+    // Only `to_nice_json` has a positional argument.
     if let Some(indent) = args.whole("indent")? {
         looks.indent = usize::try_from(indent).ok();
     }
@@ -110,7 +110,7 @@ fn small(number: i64) -> i32 {
 }
 
 fn yaml_text(value: &Value, args: &mut Args, mut looks: Looks) -> Result<Value, Error> {
-    // All are by name, as PyYAML has them.
+    // These are keyword arguments with PyYAML's names.
     looks.indent = args.whole("indent")?.map_or(looks.indent, small);
     looks.width = match args.next("width")? {
         Some(width) => width.as_i64().map_or(i32::MAX, small),
@@ -132,7 +132,7 @@ fn parsed(text: &str) -> Result<Value, Error> {
         .map_err(|findings| invalid(yaml::report(&findings)))
 }
 
-/// The documents of a text, each by itself.
+/// Splits a YAML stream into its documents.
 fn documents(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     for line in text.split_inclusive('\n') {

@@ -1,4 +1,4 @@
-//! Hashes of texts, and what `ansible-vault` encrypts.
+//! Filters for hashing and for `ansible-vault` encryption.
 
 use md5::Md5;
 use minijinja::value::Value;
@@ -11,16 +11,16 @@ use crate::secret::Secret;
 use crate::template::scope::{current, outside};
 use crate::vault;
 
-/// What names of Ansible's `to_uuid` belong to, if nothing else is said.
+/// The default namespace of Ansible's `to_uuid`.
 const NAMESPACE: &str = "361E6D51-FAEC-444A-9079-341386DA8E2E";
 
-/// The letters of hashed passwords.
+/// The alphabet of password hashes.
 const CRYPT: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Rounds of hashed passwords that are not written into them.
+/// The default number of rounds, which is omitted from a password hash.
 const ROUNDS: u32 = 5_000;
 
-/// What a password costs to be tried with bcrypt, if nothing else is said.
+/// The default bcrypt cost.
 const COST: u32 = 12;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -37,7 +37,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "unvault", open);
 }
 
-/// The hash of `text` in hexadecimal digits.
+/// Returns the hex-encoded hash of `text`.
 fn hash(text: &str, kind: &str) -> Result<String, Error> {
     Ok(match kind {
         "md5" => hex::encode(Md5::digest(text)),
@@ -48,18 +48,18 @@ fn hash(text: &str, kind: &str) -> Result<String, Error> {
         "sha512" => hex::encode(Sha512::digest(text)),
         other => {
             let known = "md5, sha1, sha224, sha256, sha384, sha512";
-            return Err(invalid(format!("no hash `{other}`; there are {known}")));
+            return Err(invalid(format!("unknown hash `{other}`; use one of {known}")));
         }
     })
 }
 
-/// A UUID of version 5: the same for the same text.
+/// Returns a version 5 UUID, which is deterministic for a given text.
 fn to_uuid(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let namespace = args.text("namespace")?.unwrap_or_else(|| NAMESPACE.to_owned());
     let namespace = hex::decode(namespace.replace('-', ""))
         .ok()
         .filter(|bytes| bytes.len() == 16)
-        .ok_or_else(|| invalid("`namespace` is no UUID"))?;
+        .ok_or_else(|| invalid("`namespace` is not a UUID"))?;
     let mut bytes = Sha1::new().chain_update(namespace).chain_update(text_of(value)?).finalize();
     for (at, keep, version) in [(6, 0x0f, 0x50), (8, 0x3f, 0x80)] {
         if let Some(byte) = bytes.get_mut(at) {
@@ -72,7 +72,7 @@ fn to_uuid(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(parts.join("-")))
 }
 
-/// A password as `/etc/shadow` has it.
+/// Hashes a password in the `/etc/shadow` format.
 fn password_hash(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let password = text_of(value)?;
     let kind = args.text("hashtype")?.unwrap_or_else(|| "sha512".to_owned());
@@ -88,14 +88,14 @@ fn password_hash(value: &Value, args: &mut Args) -> Result<Value, Error> {
         None => random_text(size.min(16))?,
     };
     if salt.len() > 16 || !salt.bytes().all(|byte| CRYPT.contains(&byte)) {
-        return Err(invalid("a salt has up to 16 letters, digits, dots and slashes"));
+        return Err(invalid("a salt must consist of at most 16 letters, digits, dots and slashes"));
     }
     crypt(&password, &kind, &salt, rounds).map(Value::from)
 }
 
 fn bcrypt_hash(password: &str, salt: Option<&str>, cost: Option<u32>) -> Result<String, Error> {
     if salt.is_some() {
-        return Err(invalid("a salt of one's own is for sha512 and sha256"));
+        return Err(invalid("a custom salt is supported only for sha512 and sha256"));
     }
     let mut salt = [0; 16];
     outside()?.random(&mut salt).map_err(invalid)?;
@@ -105,7 +105,7 @@ fn bcrypt_hash(password: &str, salt: Option<&str>, cost: Option<u32>) -> Result<
         .map_err(|error| invalid(error.to_string()))
 }
 
-/// Letters that a hashed password may have, by chance.
+/// Returns a random string from the password hash alphabet.
 pub(in crate::template) fn random_text(length: usize) -> Result<String, Error> {
     let mut bytes = vec![0; length];
     outside()?.random(&mut bytes).map_err(invalid)?;
@@ -122,12 +122,12 @@ pub(in crate::template) fn crypt(
     let long = if kind.starts_with("sha512") { 656_000 } else { 535_000 };
     let rounds = rounds.unwrap_or(long);
     let params = sha_crypt::Params::new(rounds)
-        .map_err(|_| invalid("`rounds` is from 1000 to 999999999"))?;
+        .map_err(|_| invalid("`rounds` must be from 1000 to 999999999"))?;
     let (password, bytes) = (password.as_bytes(), salt.as_bytes());
     let (id, digits) = match kind {
         "sha512" | "sha512_crypt" => {
             let hash = sha_crypt::sha512_crypt(password, bytes, params);
-            // Triples whose places go on by 22, and the last byte alone.
+            // Byte triples whose indexes advance by 22, followed by the last byte.
             (6, crypt_letters(&hash, 21, |n| [n * 22 % 63, (n * 22 + 21) % 63, (n * 22 + 42) % 63]))
         }
         "sha256" | "sha256_crypt" => {
@@ -136,7 +136,7 @@ pub(in crate::template) fn crypt(
         }
         other => {
             return Err(invalid(format!(
-                "no hash of passwords `{other}`; there are sha512, sha256"
+                "unknown password hash `{other}`; use sha512 or sha256"
             )));
         }
     };
@@ -144,7 +144,8 @@ pub(in crate::template) fn crypt(
     Ok(format!("${id}${said}{salt}${digits}"))
 }
 
-/// The letters for a hash: groups of three bytes, whose places `order` gives, and what is left.
+/// Encodes a hash in the crypt alphabet: groups of three bytes at the indexes from `order`, then
+/// the remaining bytes.
 fn crypt_letters(hash: &[u8], groups: usize, order: impl Fn(usize) -> [usize; 3]) -> String {
     let byte = |at: usize| hash.get(at).copied().map_or(0, u32::from);
     let mut out = String::new();

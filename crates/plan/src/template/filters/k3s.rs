@@ -1,4 +1,5 @@
-//! What playbooks ask of K3s: settings in other forms, what is not so yet on a host, and versions.
+//! Filters for K3s playbooks: converting settings, comparing them with those on a host, and
+//! checking versions.
 
 use std::collections::BTreeMap;
 
@@ -32,25 +33,25 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
 }
 
-/// Arguments of K3s's command line as a mapping of settings.
+/// Converts K3s command-line arguments to a mapping of settings.
 fn of_arguments(arguments: &Value) -> Result<Value, Error> {
     Ok(from_json(&Json::Object(installed::of_arguments(&text_of(arguments)?))))
 }
 
-/// What of these settings is not so on a host that has `there`.
+/// Returns the `wanted` settings that differ from the host's settings in `there`.
 fn changes(wanted: &Value, there: &Value) -> Result<Value, Error> {
     let there: installed::Settings = serde_json::from_value(to_json(there)?)
-        .map_err(|_| invalid("the settings of the host are no lists of texts"))?;
+        .map_err(|_| invalid("the host's settings are not lists of strings"))?;
     Ok(from_json(&Json::Object(installed::changes(&mapping(wanted)?, &there))))
 }
 
-/// The text of a unit without these flags on its command line.
+/// Removes the named flags from the command line in a unit file.
 fn without_flags(text: &str, names: &Value) -> Result<String, Error> {
     let names: Result<Vec<String>, Error> = items_of(names)?.iter().map(text_of).collect();
     Ok(installed::without_flags(text, &names?))
 }
 
-/// The text of a file with an environment, with these variables set.
+/// Sets `variables` in the text of an environment file.
 fn with_environment(text: &str, variables: &Value) -> Result<String, Error> {
     let variables = mapping(variables)?;
     let text_of = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -59,7 +60,7 @@ fn with_environment(text: &str, variables: &Value) -> Result<String, Error> {
     Ok(installed::with_variables(text, &variables))
 }
 
-/// `NAME=value`, several times, as a mapping.
+/// Converts a list of `NAME=value` strings to a mapping.
 fn assignments(list: &Value) -> Result<Value, Error> {
     let mut found = Map::new();
     for item in items_of(list)? {
@@ -76,12 +77,12 @@ fn mapping(value: &Value) -> Result<Map<String, Json>, Error> {
     match to_json(value)? {
         Json::Object(map) => Ok(map),
         Json::Null => Ok(Map::new()),
-        _ => Err(invalid("the settings are no mapping")),
+        _ => Err(invalid("the settings are not a mapping")),
     }
 }
 
-/// Why a server's data that one K3s had is not for another, by what both print for `--version`; empty when
-/// nothing is known against it.
+/// Returns the reason that one K3s version cannot use a server's data from another, given the
+/// `--version` output of both. Empty if no incompatibility is known.
 fn data_refusal(from: &str, to: &str) -> String {
     let versions = of_k3s(from.as_bytes()).zip(of_k3s(to.as_bytes()));
     versions.and_then(|(from, to)| store_refusal(&from, &to)).unwrap_or_default()
@@ -138,6 +139,6 @@ mod tests {
             "v1.33.11+k3s1 has etcd 3.6, and etcd 3.5 in v1.33.10+k3s1 does not start on its data"
         );
         assert_eq!(refusal("k3s version v1.33.10+k3s1", "k3s version v1.33.9+k3s1"), "");
-        assert_eq!(refusal("", "k3s version v1.33.10+k3s1"), "", "it was never one that runs");
+        assert_eq!(refusal("", "k3s version v1.33.10+k3s1"), "", "the previous binary reported no version");
     }
 }

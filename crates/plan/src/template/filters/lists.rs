@@ -1,14 +1,14 @@
-//! Filters on lists: sets, combinations.
+//! List filters: set operations and combinations.
 
 use minijinja::value::{Tuple, Value, ValueKind};
 use minijinja::{Environment, Error};
 
 use super::{Args, add_filter, invalid, items_of, pairs_of, text_of};
 
-/// Deepest nesting that `flatten` follows.
+/// The maximum nesting depth that `flatten` follows.
 const DEPTH_MAX: usize = 64;
 
-/// Longest list that combinations may become.
+/// The maximum length of a list of combinations.
 const ITEMS_MAX: usize = 100_000;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -55,7 +55,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_filter(env, "combinations", |list, args| {
         let length =
-            args.need("r")?.as_usize().ok_or_else(|| invalid("`r` must be a whole number"))?;
+            args.need("r")?.as_usize().ok_or_else(|| invalid("`r` must be an integer"))?;
         Ok(tuples(permute(&items_of(list)?, length, true)?))
     });
     add_filter(env, "zip", |list, args| zip(list, args, false));
@@ -63,7 +63,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "subelements", subelements);
 }
 
-/// The list that a filter compares with.
+/// Takes the second list of a set operation.
 fn other(args: &mut Args) -> Result<Vec<Value>, Error> {
     items_of(&args.need("b")?)
 }
@@ -72,7 +72,7 @@ fn kept(items: Vec<Value>, wanted: impl Fn(&Value) -> bool) -> Vec<Value> {
     items.into_iter().filter(wanted).collect()
 }
 
-/// Each item once, where it comes first.
+/// Removes duplicates, keeping the first occurrence of each item.
 pub(in crate::template) fn distinct(items: Vec<Value>) -> Vec<Value> {
     let mut kept: Vec<Value> = Vec::with_capacity(items.len());
     for item in items {
@@ -83,8 +83,8 @@ pub(in crate::template) fn distinct(items: Vec<Value>) -> Vec<Value> {
     kept
 }
 
-/// Ansible makes a Python set of a list, and small whole numbers in a set are in order. The order of
-/// others is chance there; here it is kept.
+/// Orders `items` like the Python set that Ansible builds. Small integers are sorted in such a set.
+/// The order of other items is arbitrary there, and is preserved here.
 fn as_set(mut items: Vec<Value>) -> Value {
     if items.iter().all(Value::is_integer) {
         items.sort();
@@ -113,7 +113,7 @@ fn unique(list: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(kept))
 }
 
-/// What `a.b.0` leads to.
+/// Resolves a dotted path such as `a.b.0` in `value`.
 pub(in crate::template) fn attribute_of(value: &Value, path: &str) -> Result<Value, Error> {
     path.split('.').try_fold(value.clone(), |value, part| match part.parse::<usize>() {
         Ok(index) if value.kind() != ValueKind::Map => value.get_item(&Value::from(index)),
@@ -121,7 +121,7 @@ pub(in crate::template) fn attribute_of(value: &Value, path: &str) -> Result<Val
     })
 }
 
-/// Ansible leaves nulls out of flattened lists.
+/// Appends the flattened `list` to `flat`. With `skip_nulls`, nulls are dropped, as in Ansible.
 fn flatten(
     flat: &mut Vec<Value>,
     list: &Value,
@@ -163,8 +163,8 @@ fn product(lists: &[Vec<Value>]) -> Result<Value, Error> {
     Ok(tuples(all))
 }
 
-/// All lists of `length` items, each place of `items` at most once; with `ordered` only those that keep
-/// the order.
+/// Returns all permutations of `length` of the `items`. With `ordered`, returns only those that
+/// preserve the order (combinations).
 pub(in crate::template) fn permute(
     items: &[Value],
     length: usize,
@@ -199,7 +199,7 @@ fn zip(list: &Value, args: &mut Args, longest: bool) -> Result<Value, Error> {
     Ok(tuples(columns(&lists, longest, &missing)))
 }
 
-/// The first items of all lists, the second, and so on: as long as the shortest or the longest.
+/// Zips `lists`, to the length of the shortest or, with `longest`, of the longest.
 pub(in crate::template) fn columns(
     lists: &[Vec<Value>],
     longest: bool,
@@ -225,7 +225,7 @@ fn subelements(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(tuples(below(elements, &path, skip_missing)?))
 }
 
-/// Each element with each item of the list that `path` leads to in it.
+/// Pairs each element with each item of its list at `path`.
 pub(in crate::template) fn below(
     elements: Vec<Value>,
     path: &str,
@@ -238,7 +238,7 @@ pub(in crate::template) fn below(
             if skip_missing {
                 continue;
             }
-            return Err(invalid(format!("there is no `{path}` in an item")));
+            return Err(invalid(format!("an item has no `{path}`")));
         }
         if !matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) {
             return Err(invalid(format!("`{path}` must be a list, found a {}", list.kind())));

@@ -5,7 +5,7 @@ use minijinja::{Environment, Error};
 
 use super::{Args, add_filter, invalid, items_of};
 
-/// Deepest nesting that `combine(recursive=true)` follows.
+/// The maximum nesting depth that `combine(recursive=true)` follows.
 const DEPTH_MAX: usize = 64;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -37,7 +37,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function("dict", |from: Option<Value>, named: Kwargs| dict(from, &named));
 }
 
-/// What is called `name` in a mapping, or has that place in a list.
+/// Returns the key `name` of a mapping, or that index of a list.
 fn part_of(item: &Value, name: &str) -> Result<Value, Error> {
     match name.parse::<usize>() {
         Ok(place) if item.kind() == ValueKind::Seq => item.get_item_by_index(place),
@@ -45,7 +45,7 @@ fn part_of(item: &Value, name: &str) -> Result<Value, Error> {
     }
 }
 
-/// Python's `dict`: of a mapping or of pairs, and of named values.
+/// Implements Python's `dict`, from a mapping or pairs, plus keyword arguments.
 fn dict(from: Option<Value>, named: &Kwargs) -> Result<Value, Error> {
     let mut pairs = match from {
         None => Vec::new(),
@@ -64,7 +64,7 @@ fn dict(from: Option<Value>, named: &Kwargs) -> Result<Value, Error> {
     Ok(Value::from_pairs(pairs))
 }
 
-/// How lists of two mappings become one.
+/// The strategy for merging the lists of two mappings (`list_merge`).
 #[derive(Clone, Copy)]
 enum Lists {
     Replace,
@@ -86,7 +86,7 @@ impl Lists {
             "prepend_rp" => Self::PrependNew,
             _ => {
                 let known = "replace, keep, append, prepend, append_rp, prepend_rp";
-                return Err(invalid(format!("`list_merge` is one of {known}, not `{name}`")));
+                return Err(invalid(format!("`list_merge` must be one of {known}, not `{name}`")));
             }
         })
     }
@@ -116,7 +116,7 @@ fn combine(base: &Value, args: &mut Args) -> Result<Value, Error> {
     let lists = Lists::named(&args.text("list_merge")?.unwrap_or_else(|| "replace".to_owned()))?;
     let mut result: Vec<(Value, Value)> = Vec::new();
     for source in std::iter::once(base).chain(&others) {
-        // A list of mappings in the place of one is taken apart.
+        // A list of mappings is merged item by item.
         let mappings = match source.kind() {
             ValueKind::Seq | ValueKind::Iterable => items_of(source)?,
             _ => vec![source.clone()],
@@ -155,7 +155,7 @@ fn merge(
     Ok(())
 }
 
-/// Keys and values.
+/// Returns the keys and values of a mapping.
 pub(in crate::template) fn pairs_of(value: &Value) -> Result<Vec<(Value, Value)>, Error> {
     if value.kind() != ValueKind::Map {
         return Err(invalid(format!("expected a mapping, found a {}", value.kind())));
@@ -169,7 +169,7 @@ fn rekey(data: &Value, args: &mut Args) -> Result<Value, Error> {
         None | Some("error") => false,
         Some("overwrite") => true,
         Some(other) => {
-            return Err(invalid(format!("`duplicates` is error or overwrite, not `{other}`")));
+            return Err(invalid(format!("`duplicates` must be error or overwrite, not `{other}`")));
         }
     };
     let items = match data.kind() {
@@ -184,14 +184,14 @@ fn rekey(data: &Value, args: &mut Args) -> Result<Value, Error> {
         }
         match pairs.iter_mut().find(|(known, _)| *known == name) {
             Some((_, old)) if overwrite => *old = item,
-            Some(_) => return Err(invalid(format!("`{name}` is there twice"))),
+            Some(_) => return Err(invalid(format!("duplicate key `{name}`"))),
             None => pairs.push((name, item)),
         }
     }
     Ok(Value::from_pairs(pairs))
 }
 
-/// `'web1' | extract(hostvars, 'ip')`.
+/// Implements `extract`, as in `'web1' | extract(hostvars, 'ip')`.
 fn extract(item: &Value, args: &mut Args) -> Result<Value, Error> {
     let container = args.need("container")?;
     let more = args.next("morekeys")?.filter(|more| !more.is_none());

@@ -65,7 +65,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function("cycler", cycler::cycler);
     env.add_function("joiner", minijinja_contrib::globals::joiner);
     env.add_function("undef", |hint: Option<String>| {
-        let why = hint.unwrap_or_else(|| "the value is left undefined on purpose".to_owned());
+        let why = hint.unwrap_or_else(|| "the value is explicitly undefined".to_owned());
         Err::<Value, _>(Error::new(ErrorKind::UndefinedError, why))
     });
     env.add_function(PERCENT, |format: &str, operand: Value| {
@@ -82,7 +82,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
 }
 
-/// Python's `%`: `%d` cuts a fraction off.
+/// Implements Python's `%` formatting, in which `%d` truncates a fraction.
 fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
     if operands.iter().any(Value::is_undefined) {
         return Err(undefined());
@@ -97,8 +97,8 @@ fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
     minijinja::formatting::format(minijinja::formatting::FormatStyle::Printf, format, &operands)
 }
 
-/// The environment of `scope` with the filter or test for want of which a template failed, if the project
-/// or a collection has it.
+/// Returns the environment of `scope` extended with the missing filter or test that caused `error`,
+/// if the project or a collection provides it.
 pub(super) fn with_missing_plugin(
     scope: &Scope,
     error: &TemplateError,
@@ -138,7 +138,7 @@ pub(super) fn with_missing_plugin(
     Some(env)
 }
 
-/// What a filter does with its input and arguments.
+/// The function that implements a filter.
 type Filter = fn(&Value, &mut Args) -> Result<Value, Error>;
 
 /// Adds a filter, which never sees an undefined input.
@@ -156,7 +156,7 @@ fn add_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter
     env.add_filter(name, call);
 }
 
-/// What a test finds out.
+/// The function that implements a test.
 type Test = fn(&Value, &mut Args) -> Result<bool, Error>;
 
 fn add_test(env: &mut Environment<'static>, name: &'static str, test: Test) {
@@ -181,18 +181,18 @@ pub(super) fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidOperation, message.into())
 }
 
-/// The text of a string; of anything else what is printed for it.
+/// Returns a string's content, or the printed form of any other value.
 pub(super) fn text_of(value: &Value) -> Result<String, Error> {
     match value.kind() {
         ValueKind::Undefined => Err(undefined()),
         ValueKind::Invalid | ValueKind::Plain => {
-            Err(invalid(format!("expected a text, found a {}", value.kind())))
+            Err(invalid(format!("expected a string, found a {}", value.kind())))
         }
         _ => Ok(value.to_string()),
     }
 }
 
-/// The items of a list; of a mapping its keys, of a text its letters.
+/// Returns the items of a list, the keys of a mapping, or the characters of a string.
 pub(super) fn items_of(value: &Value) -> Result<Vec<Value>, Error> {
     match value.kind() {
         ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => {

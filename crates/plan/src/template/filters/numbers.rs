@@ -1,11 +1,11 @@
-//! Filters that give numbers, or texts of them.
+//! Filters that convert and format numbers.
 
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
 use super::{Args, add_filter, invalid, text_of};
 
-/// Units of sizes, the largest first, and how many bits each moves a number by.
+/// The size units, largest first, each with its power of two.
 const UNITS: [(char, i32, &str); 9] = [
     ('Y', 80, "yotta"),
     ('Z', 70, "zeta"),
@@ -80,12 +80,12 @@ fn number(value: &Value) -> Result<f64, Error> {
     number_of(value).ok_or_else(|| invalid(format!("expected a number, found a {}", value.kind())))
 }
 
-/// Jinja's `int(default=0, base=10)`: what is no number becomes the default.
+/// Implements Jinja's `int(default=0, base=10)`. A value that is not a number yields the default.
 fn int(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let default = args.next("default")?.unwrap_or_else(|| Value::from(0));
     let base = args.whole("base")?.and_then(|base| u32::try_from(base).ok()).unwrap_or(10);
     if !(2..=36).contains(&base) {
-        return Err(invalid(format!("there is no base {base}")));
+        return Err(invalid(format!("invalid base {base}")));
     }
     if value.is_integer() {
         return Ok(value.clone());
@@ -111,36 +111,36 @@ fn int(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(whole.and_then(truncated).map_or(default, Value::from))
 }
 
-/// The whole part, where a number of 64 bits can hold it exactly.
+/// Returns the integer part of `number`, if it is small enough to be exact.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
 fn truncated(number: f64) -> Option<i64> {
     (number.abs() < 9e15).then_some(number as i64)
 }
 
-/// Jinja's: a number with a point, also without digits behind it.
+/// Implements Jinja's `round`, which returns a float even without fractional digits.
 fn round(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let digits = args.whole("precision")?.unwrap_or(0);
     let method = args.text("method")?.unwrap_or_else(|| "common".to_owned());
     let factor = 10_f64.powi(i32::try_from(digits).unwrap_or(0));
     let moved = number(value)? * factor;
     let rounded = match method.as_str() {
-        // As Python: a half goes to the even neighbour.
+        // As in Python, ties round to the even neighbour.
         "common" => moved.round_ties_even(),
         "ceil" => moved.ceil(),
         "floor" => moved.floor(),
-        _ => return Err(invalid("`method` is common, ceil or floor")),
+        _ => return Err(invalid("`method` must be common, ceil or floor")),
     };
     let rounded = Value::from(rounded / factor);
     let whole = rounded.as_i64().filter(|_| value.is_integer() && method == "common");
     Ok(whole.map_or(rounded, Value::from))
 }
 
-/// `10M`, `1.5 GB`, or a bare number with a unit of its own.
+/// Parses a size such as `10M` or `1.5 GB`, or a bare number with a default unit.
 fn human_to_bytes(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let text = text_of(value)?;
     let usual = args.text("default_unit")?;
     let bits = args.flag("isbits", false)?;
-    let wrong = || invalid(format!("`{text}` is no size"));
+    let wrong = || invalid(format!("`{text}` is not a valid size"));
     let start = text.trim();
     let end = start.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(start.len());
     let (digits, unit) = start.split_at(end);
@@ -158,7 +158,7 @@ fn human_to_bytes(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let is_named =
         unit.len() == 1 || unit == shown || unit.to_lowercase() == format!("{name}{long}");
     if !is_named {
-        return Err(invalid(format!("`{text}`: the unit is `{shown}` or `{first}`, not `{unit}`")));
+        return Err(invalid(format!("`{text}`: the unit must be `{shown}` or `{first}`, not `{unit}`")));
     }
     truncated((number * 2_f64.powi(*shift)).round_ties_even()).map(Value::from).ok_or_else(wrong)
 }

@@ -1,4 +1,5 @@
-//! `sort` and `dictsort`: the engine's own, whose arguments may also stand by place, as in Python.
+//! Wraps the engine's `sort` and `dictsort` so that they also accept positional arguments, as in
+//! Python.
 
 use minijinja::filters::{dictsort, sort};
 use minijinja::value::{Kwargs, Rest, Value};
@@ -22,7 +23,7 @@ fn sorted_pairs(map: &Value, placed: Rest<Value>, named: Kwargs) -> Result<Value
     dictsort(map, by_name(&["case_sensitive", "by", "reverse"], placed, named)?)
 }
 
-/// All arguments by name; those by place are called `names` in their order.
+/// Converts all arguments to keyword arguments, assigning `names` to the positional ones in order.
 fn by_name(names: &[&str], placed: Rest<Value>, named: Kwargs) -> Result<Kwargs, Error> {
     if placed.0.is_empty() {
         return Ok(named);

@@ -1,4 +1,4 @@
-//! Filters on paths, which are texts: only few of them look at the disk.
+//! Path filters. Most operate only on the string and do not access the disk.
 
 use std::path::Path;
 
@@ -68,7 +68,7 @@ fn pair(first: &str, second: &str) -> Value {
     Value::from(Tuple::new(vec![Value::from(first), Value::from(second)]))
 }
 
-/// A drive of Windows and what is behind it.
+/// Splits a Windows path into its drive and the rest.
 fn drive(path: &str) -> (&str, &str) {
     match path.as_bytes() {
         [_, b':', ..] => path.split_at(2),
@@ -93,7 +93,7 @@ pub(in crate::template) fn splitext(path: &str) -> (&str, &str) {
     }
 }
 
-/// Python's `os.path.join`: a part that begins with a slash begins anew.
+/// Implements Python's `os.path.join`: an absolute `part` replaces `path`.
 pub(in crate::template) fn join(path: &str, part: &str) -> String {
     if part.starts_with('/') || path.is_empty() {
         part.to_owned()
@@ -104,7 +104,7 @@ pub(in crate::template) fn join(path: &str, part: &str) -> String {
     }
 }
 
-/// Without `.`, `..` and doubled slashes, as far as the text tells.
+/// Normalizes a path lexically, removing `.`, `..` and double slashes.
 pub(in crate::template) fn normal(path: &str) -> String {
     let is_absolute = path.starts_with('/');
     let mut parts: Vec<&str> = Vec::new();
@@ -120,7 +120,7 @@ pub(in crate::template) fn normal(path: &str) -> String {
     }
     let joined = parts.join("/");
     match (is_absolute, joined.is_empty()) {
-        // POSIX leaves the meaning of two slashes at the start open.
+        // POSIX leaves the meaning of two leading slashes to the implementation.
         (true, _) if path.starts_with("//") && !path.starts_with("///") => format!("//{joined}"),
         (true, _) => format!("/{joined}"),
         (false, true) => ".".to_owned(),
@@ -128,7 +128,7 @@ pub(in crate::template) fn normal(path: &str) -> String {
     }
 }
 
-/// The path from the root; one that has none begins where the program runs.
+/// Makes `path` absolute, relative to the working directory.
 fn absolute(path: &str) -> Result<String, Error> {
     if path.starts_with('/') {
         return Ok(normal(path));
@@ -142,9 +142,9 @@ fn commonpath(paths: &Value, _: &mut Args) -> Result<Value, Error> {
     let split = |path: &String| -> Vec<String> {
         path.split('/').filter(|part| !part.is_empty() && *part != ".").map(str::to_owned).collect()
     };
-    let Some(first) = paths.first() else { return Err(invalid("there is no path")) };
+    let Some(first) = paths.first() else { return Err(invalid("the list of paths is empty")) };
     if paths.iter().any(|path| path.starts_with('/') != first.starts_with('/')) {
-        return Err(invalid("some paths begin at the root and others do not"));
+        return Err(invalid("cannot mix absolute and relative paths"));
     }
     let mut common = split(first);
     for path in &paths {
@@ -159,7 +159,7 @@ fn commonpath(paths: &Value, _: &mut Args) -> Result<Value, Error> {
 fn relpath(path: &Value, args: &mut Args) -> Result<Value, Error> {
     let start = args.text("start")?.unwrap_or_else(|| ".".to_owned());
     let (path, start) = (text_of(path)?, start);
-    // Two paths without a root have the same start.
+    // Two relative paths share the same base.
     let both = |text: &str| {
         if path.starts_with('/') || start.starts_with('/') {
             absolute(text)
@@ -178,7 +178,7 @@ fn relpath(path: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(if parts.is_empty() { ".".to_owned() } else { parts.join("/") }))
 }
 
-/// `~` and `~/…` with the home of who runs the program.
+/// Expands `~` and `~/…` to the current user's home directory.
 pub(in crate::template) fn expand_home(path: &str) -> Result<String, Error> {
     match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
@@ -192,7 +192,7 @@ pub(in crate::template) fn expand_home(path: &str) -> Result<String, Error> {
     }
 }
 
-/// `$NAME` and `${NAME}`; one that is not set stays as it is.
+/// Expands `$NAME` and `${NAME}`. Unset variables are left unchanged.
 fn expand_variables(text: &str) -> Result<String, Error> {
     if !text.contains('$') {
         return Ok(text.to_owned());

@@ -16,7 +16,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let (replaced, count) = replace(&pattern, &text, &replacement.unwrap_or_default(), most)?;
         if wanted != 0 && usize::try_from(wanted) != Ok(count) {
             return Err(invalid(format!(
-                "the pattern should match {wanted} times, it does {count} times"
+                "the pattern should match {wanted} times, but matches {count} times"
             )));
         }
         Ok(Value::from(replaced))
@@ -26,11 +26,11 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "regex_escape", |value, args| {
         let text = text_of(value)?;
         let special: &str = match args.text("re_type")?.as_deref() {
-            // What Python's `re.escape` puts a backslash before.
+            // The characters that Python's `re.escape` escapes.
             None | Some("python") => "()[]{}?*+-|^$\\.&~# \t\n\r\u{b}\u{c}",
             Some("posix_basic") => "].[^$*\\",
             Some(other) => {
-                return Err(invalid(format!("no kind `{other}`; there are python, posix_basic")));
+                return Err(invalid(format!("unknown `re_type` `{other}`; use python or posix_basic")));
             }
         };
         let mut out = String::with_capacity(text.len());
@@ -53,7 +53,7 @@ fn compile(pattern: &str, args: &mut Args) -> Result<Pattern, Error> {
     Pattern::new(pattern, Flags { ignore_case, multi_line, dot_all: false }).map_err(invalid)
 }
 
-/// Whether the text matches: somewhere, at its start, or as a whole.
+/// Returns whether the text matches: anywhere, at its start, or in full, depending on `kind`.
 fn matches(value: &Value, args: &mut Args, kind: Option<&str>) -> Result<bool, Error> {
     let text = text_of(value)?;
     let pattern = args.text("pattern")?.unwrap_or_default();
@@ -71,7 +71,7 @@ fn matches(value: &Value, args: &mut Args, kind: Option<&str>) -> Result<bool, E
     })
 }
 
-/// The text with up to `most` matches replaced, all for 0, and how many there were.
+/// Replaces up to `most` matches (all if 0) and returns the text and the number of replacements.
 fn replace(
     pattern: &Pattern,
     text: &str,
@@ -96,7 +96,8 @@ fn replace(
     Ok((out, count))
 }
 
-/// The first match; with groups (`'\\1'`) their list; nothing when there is none.
+/// Returns the first match, the list of the requested groups (`'\\1'`), or none if there is no
+/// match.
 fn search(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let text = text_of(value)?;
     let pattern = args.need_text("regex")?;
@@ -113,7 +114,7 @@ fn search(value: &Value, args: &mut Args) -> Result<Value, Error> {
         let name = text_of(group)?;
         let name = name
             .strip_prefix('\\')
-            .ok_or_else(|| invalid(format!("a group is `\\\\1` or `\\\\g<name>`, not `{name}`")))?;
+            .ok_or_else(|| invalid(format!("a group must be `\\\\1` or `\\\\g<name>`, not `{name}`")))?;
         let name = name.strip_prefix("g<").map_or(name, |name| name.trim_end_matches('>'));
         let count = pattern.groups().count();
         let part = match name.parse::<usize>() {
@@ -126,7 +127,7 @@ fn search(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(texts))
 }
 
-/// All matches: of one group its texts, of several tuples of texts.
+/// Returns all matches: strings for a pattern with at most one group, otherwise tuples of strings.
 fn find_all(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let text = text_of(value)?;
     let pattern = args.need_text("regex")?;

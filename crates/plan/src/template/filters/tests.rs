@@ -1,4 +1,4 @@
-//! Ansible's tests: versions, sets, files, and what became of a task.
+//! Ansible's tests for versions, sets, files and task results.
 
 use std::cmp::Ordering;
 use std::path::Path;
@@ -17,7 +17,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         add_test(env, name, version);
     }
     add_test(env, "truthy", truthy);
-    // In Python all is one that has a length and takes `[…]`.
+    // In Python, a sequence is anything that has a length and supports `[…]`.
     env.add_test("sequence", |value: &Value| {
         matches!(
             value.kind(),
@@ -52,7 +52,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_test(env, "vaulted_file", |path, _| {
         let path = text_of(path)?;
         let bytes = outside()?.read(Path::new(&path)).map_err(invalid)?;
-        let bytes = bytes.ok_or_else(|| invalid(format!("{path} is not there")))?;
+        let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
         Ok(vault::is_encrypted(&bytes))
     });
     add_test(env, "uri", |value, args| address(value, args, true));
@@ -66,7 +66,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_test(env, "urn", |value, _| Ok(text_of(value)?.to_lowercase().starts_with("urn:")));
 }
 
-/// What became of a task.
+/// Registers the tests on task results.
 fn results(env: &mut Environment<'static>) {
     for name in ["failed", "failure"] {
         add_test(env, name, |result, _| flag(result, "failed"));
@@ -95,7 +95,7 @@ fn results(env: &mut Environment<'static>) {
         let timedout = result.get_attr("timedout")?;
         Ok(timedout.kind() == ValueKind::Map && flag(&timedout, "period")?)
     });
-    // A task that is not asynchronous has begun and ended.
+    // A task that is not asynchronous counts as started and finished.
     add_test(env, "started", |result, _| {
         Ok(result.get_attr("started")?.is_undefined() || flag(result, "started")?)
     });
@@ -104,7 +104,7 @@ fn results(env: &mut Environment<'static>) {
     });
 }
 
-/// What is at a path of the control machine.
+/// Registers the tests on paths of the control node.
 fn files(env: &mut Environment<'static>) {
     for name in ["directory", "is_dir"] {
         add_test(env, name, |path, _| at(path, |entry| entry.is_directory));
@@ -118,7 +118,7 @@ fn files(env: &mut Environment<'static>) {
     for name in ["mount", "is_mount"] {
         add_test(env, name, |path, _| at(path, |entry| entry.is_mount));
     }
-    // A link that leads nowhere is there, and leads to nothing that exists.
+    // A dangling link passes `link_exists` but not `exists`.
     add_test(env, "exists", |path, _| at(path, |entry| entry.id != (0, 0)));
     add_test(env, "link_exists", |path, _| at(path, |_| true));
     for name in ["abs", "is_abs"] {
@@ -155,7 +155,7 @@ fn contains_all(all: &Value, some: &Value) -> Result<bool, Error> {
     Ok(items_of(some)?.iter().all(|item| all.contains(item)))
 }
 
-/// A flag of a task's result; a missing one is false.
+/// Returns a flag of a task's result. A missing flag is false.
 fn flag(result: &Value, name: &str) -> Result<bool, Error> {
     if result.kind() != ValueKind::Map {
         return Err(invalid(format!("expected a task's result, found a {}", result.kind())));
@@ -164,7 +164,7 @@ fn flag(result: &Value, name: &str) -> Result<bool, Error> {
     Ok(!value.is_undefined() && value.is_true())
 }
 
-/// Whether a text is an address, of one of some schemes.
+/// Returns whether a string is a URI with one of the given schemes.
 fn address(value: &Value, args: &mut Args, any: bool) -> Result<bool, Error> {
     let text = text_of(value)?;
     let scheme = text.split_once(':').map(|(scheme, _)| scheme.to_lowercase()).unwrap_or_default();
@@ -187,7 +187,7 @@ fn version(value: &Value, args: &mut Args) -> Result<bool, Error> {
         None | Some("loose") if !strict => compare_loose(&left, &other),
         None | Some("strict" | "pep440") => compare_python(&left, &other),
         Some("semver" | "semantic") => compare_semantic(&left, &other),
-        Some(kind) => return Err(invalid(format!("no version type `{kind}`"))),
+        Some(kind) => return Err(invalid(format!("unknown version type `{kind}`"))),
     };
     match operator.as_str() {
         "==" | "=" | "eq" => Ok(order == Ordering::Equal),
@@ -196,6 +196,6 @@ fn version(value: &Value, args: &mut Args) -> Result<bool, Error> {
         "<=" | "le" => Ok(order != Ordering::Greater),
         ">" | "gt" => Ok(order == Ordering::Greater),
         ">=" | "ge" => Ok(order != Ordering::Less),
-        other => Err(invalid(format!("no operator `{other}` between versions"))),
+        other => Err(invalid(format!("unknown version operator `{other}`"))),
     }
 }

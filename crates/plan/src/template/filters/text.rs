@@ -1,4 +1,4 @@
-//! Filters on texts, and choices between values.
+//! String filters, and filters that choose between values.
 
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind};
@@ -13,7 +13,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     env.add_filter("ansible.builtin.mandatory", mandatory);
     add_filter(env, "bool", |value, _| Ok(Value::from(to_bool(value))));
     add_filter(env, "ternary", |value, args| {
-        // The one that is not chosen may be undefined.
+        // The branch that is not chosen may be undefined.
         let both = args.any("true_val")?.zip(args.any("false_val")?);
         let (yes, no) = both.ok_or_else(|| invalid("`ternary` needs two values"))?;
         let none = args.next("none_val")?.filter(|none| !none.is_none());
@@ -40,7 +40,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let width =
             args.whole("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(80);
         let missing = width.saturating_sub(text.chars().count());
-        // Python gives the odd blank to the left of a text in an odd width.
+        // Python puts the odd space on the left if the width is odd.
         let left = missing / 2 + (missing & width & 1);
         Ok(Value::from(format!("{}{text}{}", " ".repeat(left), " ".repeat(missing - left))))
     });
@@ -53,7 +53,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_filter(env, "filesizeformat", |value, args| {
         let binary = args.flag("binary", false)?;
-        let size = text_of(value)?.parse().map_err(|_| invalid("a size is a number"))?;
+        let size = text_of(value)?.parse().map_err(|_| invalid("the size must be a number"))?;
         Ok(Value::from(minijinja_contrib::filters::filesizeformat(size, Some(binary))))
     });
     add_filter(env, "striptags", |value, _| {
@@ -105,7 +105,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "urlsplit", urlsplit);
 }
 
-/// Jinja's `indent(width=4, first=false, blank=false)`.
+/// Implements Jinja's `indent(width=4, first=false, blank=false)`.
 fn indent(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let width = args.next("width")?.unwrap_or_else(|| Value::from(4));
     let (first, blank) = (args.flag("first", false)?, args.flag("blank", false)?);
@@ -128,10 +128,10 @@ fn indent(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(out))
 }
 
-/// Jinja's `default(value='', boolean=false)`.
+/// Implements Jinja's `default(value='', boolean=false)`.
 fn default(value: Value, rest: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
     let mut args = Args::new(rest.0, named);
-    // Whether it is defined matters only where it counts.
+    // The fallback may be undefined as long as it is not used.
     let other = args.any("default_value")?;
     let also_empty = args.flag("boolean", false)?;
     args.end()?;
@@ -147,7 +147,8 @@ fn mandatory(value: Value, message: Option<String>) -> Result<Value, Error> {
     Ok(value)
 }
 
-/// Ansible's `bool`: `yes`, `on`, `true`, `1` in any case are true, all else is false.
+/// Implements Ansible's `bool`: `yes`, `on`, `true` and `1` are true regardless of case, and
+/// everything else is false.
 fn to_bool(value: &Value) -> bool {
     match value.kind() {
         ValueKind::Bool => value.is_true(),
@@ -157,10 +158,10 @@ fn to_bool(value: &Value) -> bool {
     }
 }
 
-/// One word for a POSIX shell, as Python's `shlex.quote` writes it.
+/// Quotes `text` as one POSIX shell word, like Python's `shlex.quote`.
 pub(in crate::template) fn quoted(text: &str) -> Result<String, Error> {
     if text.contains('\0') {
-        return Err(invalid("a NUL byte can be in no argument"));
+        return Err(invalid("an argument cannot contain a NUL byte"));
     }
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
     Ok(if !text.is_empty() && text.chars().all(is_safe) {
@@ -186,7 +187,7 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// Python's `str.split`: without a separator between runs of blanks.
+/// Implements Python's `str.split`. Without a separator, it splits at runs of whitespace.
 pub(in crate::template) fn split(
     text: &str,
     separator: Option<&str>,
@@ -207,7 +208,7 @@ pub(in crate::template) fn split(
     found
 }
 
-/// A remark in the style of a language.
+/// Formats text as a comment in the style of a language.
 fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let text = text_of(value)?;
     let style = args.text("style")?.unwrap_or_else(|| "plain".to_owned());
@@ -219,7 +220,7 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
         "xml" => ("<!--", " - ", "-->"),
         other => {
             return Err(invalid(format!(
-                "no style `{other}`; there are plain, erlang, c, cblock, xml"
+                "unknown style `{other}`; use plain, erlang, c, cblock or xml"
             )));
         }
     };
@@ -249,7 +250,7 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
     }
     let lines =
         format!("{decoration}{}", text.replace(&newline, &format!("{newline}{decoration}")));
-    // A line without text has no blank at its end.
+    // An empty line gets no trailing space.
     out.push_str(&lines.replace(
         &format!("{decoration}{newline}"),
         &format!("{}{newline}", decoration.trim_end()),
@@ -261,7 +262,7 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(out))
 }
 
-/// Jinja's `truncate(length=255, killwords=false, end='...', leeway=5)`.
+/// Implements Jinja's `truncate(length=255, killwords=false, end='...', leeway=5)`.
 fn truncate(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let text = text_of(value)?;
     let size = |number: Option<i64>, usual: usize| {
@@ -282,7 +283,7 @@ fn truncate(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(format!("{kept}{end}")))
 }
 
-/// Jinja's `wordwrap(width=79, break_long_words=true, wrapstring='\n')`.
+/// Implements Jinja's `wordwrap(width=79, break_long_words=true, wrapstring='\n')`.
 fn wordwrap(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let text = text_of(value)?;
     let width =
@@ -330,7 +331,7 @@ fn escaped(text: &str) -> String {
     out
 }
 
-/// `text` as a part of an address; in a query also `/` is escaped, and a blank is `+`.
+/// Percent-encodes `text` for a URL. In a query, `/` is also escaped and a space becomes `+`.
 fn url_encoded(text: &str, in_query: bool) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -348,7 +349,7 @@ fn url_encoded(text: &str, in_query: bool) -> String {
     out
 }
 
-/// `%20` and `+` as what they stand for.
+/// Decodes percent escapes such as `%20`, and `+`.
 fn url_decoded(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
@@ -367,7 +368,7 @@ fn url_decoded(text: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// The parts of an address, or one of them.
+/// Returns the components of a URL, or the requested one.
 fn urlsplit(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let url = text_of(value)?;
     let (rest, fragment) = url.split_once('#').unwrap_or((&url, ""));
@@ -414,7 +415,7 @@ fn urlsplit(value: &Value, args: &mut Args) -> Result<Value, Error> {
             let found = parts.into_iter().find(|(name, _)| *name == wanted);
             found
                 .map(|(_, value)| value)
-                .ok_or_else(|| invalid(format!("an address has no `{wanted}`")))
+                .ok_or_else(|| invalid(format!("unknown URL component `{wanted}`")))
         }
         None => Ok(Value::from_pairs(parts)),
     }

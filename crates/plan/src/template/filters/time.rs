@@ -1,4 +1,4 @@
-//! Times: `now()`, `strftime`, `to_datetime`, and the difference of two of them.
+//! Date and time functions: `now()`, `strftime`, `to_datetime`, and the difference of two times.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
             Some(second) => {
                 let second = text_of(&second)?;
                 let parsed = second.parse::<f64>().ok().and_then(moment);
-                parsed.ok_or_else(|| invalid(format!("`{second}` is no second since 1970")))?
+                parsed.ok_or_else(|| invalid(format!("`{second}` is not a Unix timestamp")))?
             }
             None => now.to_utc(),
         };
@@ -39,7 +39,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
                 .map(|day| day.and_time(chrono::NaiveTime::MIN))
         });
         time.map(|time| Value::from_object(Moment(time)))
-            .map_err(|_| invalid(format!("`{text}` is no time like `{format}`")))
+            .map_err(|_| invalid(format!("`{text}` does not match the time format `{format}`")))
     });
     env.add_function("now", |named: Kwargs| {
         let mut args = Args::new(Vec::new(), named);
@@ -57,19 +57,19 @@ pub(super) fn register(env: &mut Environment<'static>) {
         match (moment(&left), moment(&right)) {
             (Some(left), Some(right)) => Ok(Value::from_object(Span(left - right))),
             _ => {
-                Err(invalid(format!("a {} and a {} have no difference", left.kind(), right.kind())))
+                Err(invalid(format!("cannot compute the difference of a {} and a {}", left.kind(), right.kind())))
             }
         }
     });
 }
 
 fn now() -> Result<DateTime<FixedOffset>, Error> {
-    outside()?.now().ok_or_else(|| invalid("there is no clock here"))
+    outside()?.now().ok_or_else(|| invalid("the clock is not available here"))
 }
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "whole milliseconds are meant; a cast saturates"
+    reason = "truncating to milliseconds is intended, and the cast saturates"
 )]
 fn moment(seconds: f64) -> Option<DateTime<Utc>> {
     DateTime::from_timestamp_millis((seconds * 1000.0) as i64)
@@ -78,12 +78,12 @@ fn moment(seconds: f64) -> Option<DateTime<Utc>> {
 fn formatted(format: &str, time: DateTime<FixedOffset>) -> Result<String, Error> {
     let items: Vec<Item<'_>> = StrftimeItems::new(format).collect();
     if items.contains(&Item::Error) {
-        return Err(invalid(format!("`{format}` is no format of a time")));
+        return Err(invalid(format!("`{format}` is not a valid time format")));
     }
     Ok(time.format_with_items(items.into_iter()).to_string())
 }
 
-/// A point in time without a place.
+/// A date and time without a time zone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Moment(NaiveDateTime);
 
@@ -116,7 +116,7 @@ impl Object for Moment {
         Some(self.0.cmp(&other.downcast_ref::<Self>()?.0))
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "seconds of any year that people mean fit")]
+    #[expect(clippy::cast_precision_loss, reason = "timestamps of realistic dates fit exactly")]
     fn call_method(
         self: &Arc<Self>,
         _: &mut State<'_, '_>,
@@ -138,7 +138,7 @@ impl Object for Moment {
     }
 }
 
-/// The time between two moments.
+/// The difference between two times.
 struct Span(TimeDelta);
 
 impl fmt::Debug for Span {
@@ -152,7 +152,7 @@ impl fmt::Debug for Span {
 }
 
 impl Span {
-    /// Whole days, rounded down as Python does.
+    /// Returns the number of days, rounded down as in Python.
     fn days(&self) -> i64 {
         self.0.num_seconds().div_euclid(86_400)
     }
@@ -178,7 +178,7 @@ impl Object for Span {
         _: &[Value],
     ) -> Result<Value, Error> {
         match method {
-            #[expect(clippy::cast_precision_loss, reason = "Python gives a float, too")]
+            #[expect(clippy::cast_precision_loss, reason = "Python also returns a float")]
             "total_seconds" => Ok(Value::from(self.0.num_milliseconds() as f64 / 1000.0)),
             _ => Err(Error::from(ErrorKind::UnknownMethod)),
         }

@@ -1,5 +1,5 @@
-//! Lookups that read files of the control machine. They are looked for as Ansible does: in `files/` or
-//! `templates/` of the role, then of the playbook.
+//! Lookups that read files on the control node. As in Ansible, files are searched for in `files/`
+//! or `templates/` of the role, then of the playbook.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::template::scope::Scope;
 use crate::template::vars::Var;
 use crate::vault;
 
-/// Directories in which files are looked for, the nearest first.
+/// Returns the directories to search for files, nearest first.
 pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {
     let path = scope.look_up("ansible_search_path").and_then(|path| items_of(&path).ok());
     let mut path: Vec<String> = path.into_iter().flatten().map(|part| part.to_string()).collect();
@@ -29,12 +29,12 @@ pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {
     if path.is_empty() { vec![".".to_owned()] } else { path }
 }
 
-/// The directory that paths begin in which are no search.
+/// Returns the base directory for relative paths that are not searched for.
 pub(super) fn base(scope: &Scope) -> String {
     scope.look_up("playbook_dir").map_or_else(|| ".".to_owned(), |path| path.to_string())
 }
 
-/// The first place where `name` is; `kind` is `files` or `templates`.
+/// Finds the first existing path for `name`. `kind` is `files` or `templates`.
 fn find(scope: &Scope, kind: &str, name: &str) -> Result<Option<String>, Error> {
     let outside = outside()?;
     let is_there =
@@ -52,10 +52,10 @@ fn find(scope: &Scope, kind: &str, name: &str) -> Result<Option<String>, Error> 
     Ok(candidates.iter().map(|path| normal(path)).find(is_there))
 }
 
-/// The text of a file; what is encrypted is opened and is a secret.
+/// Reads a text file. An encrypted file is decrypted and marks the result as secret.
 pub(in crate::template) fn text(scope: &Scope, path: &str) -> Result<String, Error> {
     let bytes = outside()?.read(Path::new(path)).map_err(invalid)?;
-    let bytes = bytes.ok_or_else(|| invalid(format!("{path} is not there")))?;
+    let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
     let text =
         String::from_utf8(bytes).map_err(|_| invalid(format!("{path} is not UTF-8 text")))?;
     if vault::is_encrypted(text.as_bytes()) {
@@ -66,18 +66,18 @@ pub(in crate::template) fn text(scope: &Scope, path: &str) -> Result<String, Err
     Ok(text)
 }
 
-/// The text of the file that is called `name`.
+/// Finds and reads the file `name`.
 pub(super) fn found_text(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
     text(scope, &found_path(scope, kind, name)?)
 }
 
-/// Where the file is that is called `name`.
+/// Returns the path of the file `name`, or an error if it is not found.
 fn found_path(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
     if let Some(path) = find(scope, kind, name)? {
         return Ok(path);
     }
     let places = search_path(scope).join(", ");
-    Err(invalid(format!("there is no file `{name}` in {places}, nor in `{kind}/` there")))
+    Err(invalid(format!("cannot find the file `{name}` in {places} or their `{kind}/` subdirectories")))
 }
 
 pub(super) fn file(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
@@ -155,7 +155,7 @@ pub(super) fn fileglob(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Erro
     Ok(found)
 }
 
-/// What `first_found` looks for: files, each in every path.
+/// The candidates of `first_found`: each file combined with each path.
 #[derive(Default)]
 struct Search {
     files: Vec<String>,
@@ -192,7 +192,7 @@ impl Search {
     }
 }
 
-/// The texts of a list, or of one text with separators.
+/// Returns the strings of a list or a single string, split at `separators`.
 fn listed(value: &Value, separators: &[char]) -> Result<Vec<String>, Error> {
     let texts = match value.kind() {
         ValueKind::Undefined | ValueKind::None => return Ok(Vec::new()),
@@ -218,7 +218,7 @@ pub(super) fn first_found(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>
     if call.terms.is_empty() {
         search.add(&files.into_iter().map(Value::from).collect(), &paths)?;
     }
-    // A loop is of a task that may want files, templates or variables.
+    // A loop may belong to a task that needs files, templates or variables.
     let kinds: &[&str] =
         if call.is_loop { &["files", "templates", "vars", "tasks"] } else { &["files"] };
     for file in &search.files {
@@ -231,5 +231,5 @@ pub(super) fn first_found(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>
     if skip || search.skip {
         return Ok(Vec::new());
     }
-    Err(invalid(format!("none of these files is there: {}", search.files.join(", "))))
+    Err(invalid(format!("none of these files exists: {}", search.files.join(", "))))
 }

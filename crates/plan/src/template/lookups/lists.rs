@@ -1,4 +1,4 @@
-//! Lookups that only put values together.
+//! Lookups that only combine their terms.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ fn is_list(value: &Value) -> bool {
     matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable)
 }
 
-/// The items, those of lists among them one by one.
+/// Flattens `terms` by one level.
 fn flat(terms: &[Value]) -> Result<Vec<Value>, Error> {
     let mut found = Vec::new();
     for term in terms {
@@ -25,7 +25,7 @@ pub(super) fn items(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> 
     flat(&call.terms)
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "all lookups have one form")]
+#[expect(clippy::unnecessary_wraps, reason = "all lookups share one signature")]
 pub(super) fn list(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
     Ok(call.terms.clone())
 }
@@ -102,7 +102,7 @@ pub(super) fn subelements(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, E
     let mut found = Vec::new();
     for pair in below(elements, &path, skip_missing)? {
         let [element, item] = pair.as_slice() else { continue };
-        // The list itself is taken out of its element.
+        // Remove the sublist from its element.
         let rest = pairs_of(element)?.into_iter().filter(|(key, _)| key.as_str() != Some(&path));
         found.push(Value::from(Tuple::new(vec![Value::from_pairs(rest), item.clone()])));
     }
@@ -119,12 +119,13 @@ pub(super) fn inventory_hostnames(call: &Call<'_>, _: &mut Args) -> Result<Vec<V
     let all = members.get("all").cloned().unwrap_or_default();
     let hosts: Vec<&str> = all.iter().map(String::as_str).collect();
     let pattern = flat(&call.terms)?.iter().map(text_of).collect::<Result<Vec<_>, _>>()?.join(",");
-    // A pattern of nothing gives nothing.
+    // A pattern that matches nothing yields an empty list.
     let found = crate::inventory::select(&pattern, &hosts, &members).unwrap_or_default();
     Ok(found.into_iter().map(Value::from).collect())
 }
 
-/// `start=1 end=5 stride=2 format=web%02d`, `1-5/2:web%02d`, or arguments of these names.
+/// The parameters of `sequence`: `start=1 end=5 stride=2 format=web%02d`, `1-5/2:web%02d`, or
+/// keyword arguments with these names.
 #[derive(Default)]
 struct Sequence {
     start: Option<i64>,
@@ -167,7 +168,7 @@ fn number(text: &str) -> Result<i64, Error> {
         }
         None => digits.parse(),
     };
-    parsed.map_err(|_| invalid(format!("`{text}` is no whole number")))
+    parsed.map_err(|_| invalid(format!("`{text}` is not an integer")))
 }
 
 impl Sequence {
@@ -185,7 +186,7 @@ impl Sequence {
                     "count" => whole.count = Some(number(&value)?),
                     "stride" => whole.stride = Some(number(&value)?),
                     "format" => whole.format = Some(value),
-                    _ => return Err(invalid(format!("a sequence has no `{name}`"))),
+                    _ => return Err(invalid(format!("unknown sequence option `{name}`"))),
                 }
             }
             return Ok(whole);
@@ -210,13 +211,13 @@ impl Sequence {
             (Some(end), None) => end,
             (None, Some(0)) => return Ok(Vec::new()),
             (None, Some(count)) => start.saturating_add(count.saturating_mul(stride)) - 1,
-            _ => return Err(invalid("a sequence has either `end` or `count`")),
+            _ => return Err(invalid("a sequence requires exactly one of `end` and `count`")),
         };
         if stride == 0 {
             return Ok(Vec::new());
         }
         if (stride > 0) != (end >= start) && end != start {
-            return Err(invalid("the sequence goes the other way than its stride"));
+            return Err(invalid("the sequence runs in the opposite direction to its stride"));
         }
         let length = (end - start) / stride + 1;
         if length > 1_000_000 {

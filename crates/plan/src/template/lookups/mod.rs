@@ -18,11 +18,11 @@ use super::json::{from_json, to_json};
 use super::outside::Plugin;
 use super::scope::{Scope, current, outside};
 
-/// A lookup that is asked something.
+/// One invocation of a lookup.
 struct Call<'a> {
     scope: &'a Scope,
     terms: Vec<Value>,
-    /// It makes the items of a loop `with_…`.
+    /// Whether the lookup produces the items of a `with_…` loop.
     is_loop: bool,
 }
 
@@ -59,8 +59,8 @@ const LOOKUPS: [(&str, Lookup); 24] = [
     ("vars", outer::vars),
 ];
 
-/// Lookups whose results come from their terms or from variables alone. What any other gives is
-/// untrusted: a file may have been fetched from a host, and a command may ask one.
+/// Lookups whose results come only from their terms or from variables. The results of all others
+/// are untrusted: a file may have been fetched from a host, and a command may query one.
 const KEEP_TRUST: [&str; 11] = [
     "dict",
     "flattened",
@@ -94,7 +94,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     }
 }
 
-/// One result by itself, several texts with commas between them.
+/// Returns a single result as it is, and joins several strings with commas.
 fn joined(mut found: Vec<Value>) -> Value {
     if found.len() == 1 {
         return found.pop().unwrap_or_default();
@@ -106,7 +106,7 @@ fn joined(mut found: Vec<Value>) -> Value {
     }
 }
 
-/// What a lookup finds; nothing when it fails and that is to be ignored.
+/// Runs a lookup. Returns `None` if it fails and errors are ignored.
 fn ask(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>>, Error> {
     let forgives =
         matches!(named.get::<Option<String>>("errors")?.as_deref(), Some("ignore" | "warn"));
@@ -119,7 +119,7 @@ fn ask(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>
     }
 }
 
-/// A term; a text with a template that its author wrote right into the expression is rendered.
+/// Renders a term that is a template, if the author wrote it as a literal in the expression.
 fn written(scope: &Scope, term: Value) -> Result<Value, Error> {
     match term.as_str() {
         Some(text) if text.contains("{{") && Scope::is_literal_in_source(text) => {
@@ -149,8 +149,8 @@ fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     let Some(plugin) = of_project else {
         let known: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
         return Err(invalid(match crate::yaml::did_you_mean(short, known.iter().copied()) {
-            Some(near) => format!("there is no lookup `{name}`; did you mean `{near}`?"),
-            None => format!("there is no lookup `{name}`; there are {}", known.join(", ")),
+            Some(near) => format!("unknown lookup `{name}`; did you mean `{near}`?"),
+            None => format!("unknown lookup `{name}`; the available lookups are {}", known.join(", ")),
         }));
     };
     let terms: Vec<Json> = call.terms.iter().map(to_json).collect::<Result<_, _>>()?;
@@ -162,11 +162,11 @@ fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     items_of(&from_json(&found))
 }
 
-/// The items of a loop `with_NAME: terms`.
+/// Returns the items of a `with_NAME: terms` loop.
 pub(super) fn with(scope: &Scope, name: &str, terms: &Json) -> Result<Vec<Json>, TemplateError> {
     let failed = |error: Error| scope.run.explain(&error);
     let terms = match terms {
-        // What is undefined in a list of files to choose from is left out.
+        // Undefined entries in a list of candidate files are skipped.
         Json::Array(items) if name.ends_with("first_found") => {
             let mut kept = Vec::new();
             for item in items {
@@ -198,9 +198,10 @@ impl Call<'_> {
         self.terms.iter().map(super::filters::text_of).collect()
     }
 
-    /// What a term has besides `key=value`, and these, as older playbooks write options.
+    /// Splits a term into its plain words and its `key=value` options, as written in older
+    /// playbooks.
     fn options(term: &str) -> Result<(Vec<String>, Named), Error> {
-        let words = shell_words::split(term).map_err(|_| invalid("a quote is not closed"))?;
+        let words = shell_words::split(term).map_err(|_| invalid("unclosed quote"))?;
         let mut rest = Vec::new();
         let mut options = Vec::new();
         for word in words {

@@ -1,4 +1,4 @@
-//! Lookups that ask the environment, programs, servers, and the variables themselves.
+//! Lookups that query the environment, commands, URLs and variables.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::secret::Secret;
 use crate::template::filters::{crypt, expand_home, join, normal, pairs_of, random_text, text_of};
 use crate::template::outside::Request;
 
-/// Letters of a password, if nothing else is said.
+/// The default character set of a password.
 const PASSWORD_CHARS: &str = "ascii_letters,digits,.,:-_";
 
 pub(super) fn env(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
@@ -78,7 +78,7 @@ pub(super) fn vars(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     let default = args.next("default")?;
     let value = |name: String| {
         call.scope.look_up(&name).or_else(|| default.clone()).ok_or_else(|| {
-            let why = format!("there is no variable `{name}`");
+            let why = format!("the variable `{name}` is not defined");
             Error::new(minijinja::ErrorKind::UndefinedError, why)
         })
     };
@@ -98,7 +98,7 @@ pub(super) fn varnames(call: &Call<'_>) -> Result<Vec<Value>, Error> {
     Ok(found)
 }
 
-/// A password from a file; the first time it is made and kept there.
+/// Reads a password from a file, generating and storing it on first use.
 pub(super) fn password(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
     let length = args.whole("length")?;
     let chars = args.next("chars")?;
@@ -121,7 +121,7 @@ pub(super) fn password(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, E
         if let Some((name, _)) = options.iter().find(|(name, _)| {
             !["length", "chars", "encrypt", "seed", "ident"].contains(&name.as_str())
         }) {
-            return Err(invalid(format!("a password has no `{name}`")));
+            return Err(invalid(format!("unknown password option `{name}`")));
         }
         let length = own("length").and_then(|length| length.parse().ok()).or(length).unwrap_or(20);
         let length = usize::try_from(length).unwrap_or(20).clamp(1, 4096);
@@ -169,7 +169,8 @@ fn kept(path: &str, length: usize, chars: &str, encrypt: Option<&str>) -> Result
     }
 }
 
-/// The letters that `ascii_letters,digits,.-_` stands for; two commas are one.
+/// Expands a character specification such as `ascii_letters,digits,.-_`. Two commas mean a literal
+/// comma.
 fn letters(chars: &str) -> Vec<char> {
     let mut all = String::new();
     if chars.contains(",,") {
@@ -192,9 +193,9 @@ fn letters(chars: &str) -> Vec<char> {
 
 fn random_password(length: usize, letters: &[char]) -> Result<String, Error> {
     if letters.is_empty() || letters.len() > 256 {
-        return Err(invalid("`chars` names no letters for a password"));
+        return Err(invalid("`chars` must specify between 1 and 256 characters"));
     }
-    // Bytes beyond the last whole multiple would make some letters likelier than others.
+    // Reject bytes above the last full multiple, which would bias the distribution.
     let fair = 256 / letters.len() * letters.len();
     let mut password = String::new();
     while password.chars().count() < length {

@@ -1,4 +1,4 @@
-//! Lookups in files with a structure: CSV and INI.
+//! Lookups in structured files: CSV and INI.
 
 use minijinja::Error;
 use minijinja::value::Value;
@@ -7,7 +7,7 @@ use super::files::found_text;
 use super::{Args, Call, invalid};
 use crate::pattern::{Flags, Pattern};
 
-/// The options that an argument by name gives or, as older playbooks write them, the term itself.
+/// The options written inside a term, as in older playbooks. They override keyword arguments.
 struct Options(Vec<(String, String)>);
 
 impl Options {
@@ -17,7 +17,7 @@ impl Options {
     }
 }
 
-/// The key and the options of a term.
+/// Splits a term into its key and options.
 fn key_of(term: &str) -> Result<(String, Options), Error> {
     if !term.contains('=') {
         return Ok((term.to_owned(), Options(Vec::new())));
@@ -42,7 +42,7 @@ pub(super) fn csvfile(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Er
             other => *other.as_bytes().first().ok_or_else(|| invalid("`delimiter` is empty"))?,
         };
         let column = |text: String| {
-            text.parse::<usize>().map_err(|_| invalid(format!("`{text}` is no column")))
+            text.parse::<usize>().map_err(|_| invalid(format!("`{text}` is not a column number")))
         };
         let value_column = column(own.get(col.as_ref(), "col", "1"))?;
         let key_column = column(own.get(keycol.as_ref(), "keycol", "0"))?;
@@ -109,8 +109,8 @@ pub(super) fn ini(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error>
     Ok(found)
 }
 
-/// The entries of a section, as Python's `configparser` reads them; the empty name is for a file without
-/// sections.
+/// Returns the entries of a section as Python's `configparser` reads them. The empty name selects a
+/// file without sections.
 fn entries(text: &str, wanted: &str, case_sensitive: bool) -> Option<Vec<(String, String)>> {
     let mut section = String::new();
     let mut is_there = wanted.is_empty();
@@ -125,7 +125,7 @@ fn entries(text: &str, wanted: &str, case_sensitive: bool) -> Option<Vec<(String
             is_there |= name == wanted;
             continue;
         }
-        // Entries of `DEFAULT` count in every section.
+        // Entries of `DEFAULT` apply to every section.
         if section != wanted && section != "DEFAULT" {
             continue;
         }

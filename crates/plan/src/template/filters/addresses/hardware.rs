@@ -1,4 +1,4 @@
-//! Hardware addresses.
+//! Filters for MAC addresses.
 
 use minijinja::Error;
 use minijinja::value::Value;
@@ -6,7 +6,7 @@ use minijinja::value::Value;
 use super::super::{Args, invalid, text_of};
 use super::place::no;
 
-/// The six bytes of a hardware address, in any usual way to write one.
+/// Parses a MAC address in any common notation.
 pub(super) fn mac_of(text: &str) -> Option<[u8; 6]> {
     let is_known = text.chars().all(|c| c.is_ascii_hexdigit() || ":-.".contains(c));
     let parts: Vec<&str> = text.split([':', '-', '.']).collect();
@@ -25,7 +25,7 @@ pub(super) fn hardware(value: &Value, args: &mut Args) -> Result<Value, Error> {
         if matches!(query.as_str(), "" | "bool") {
             return Ok(no());
         }
-        return Err(invalid(format!("`{text}` is no hardware address")));
+        return Err(invalid(format!("`{text}` is not a MAC address")));
     };
     let digits = hex::encode(mac);
     let grouped = |width: usize, separator: &str| {
@@ -43,6 +43,6 @@ pub(super) fn hardware(value: &Value, args: &mut Args) -> Result<Value, Error> {
         "linux" => grouped(2, ":"),
         "pgsql" | "postgresql" | "psql" => grouped(6, ":"),
         "unix" => Value::from(mac.map(|byte| format!("{byte:x}")).join(":")),
-        other => return Err(invalid(format!("a hardware address has no `{other}`"))),
+        other => return Err(invalid(format!("unknown query `{other}` for a MAC address"))),
     })
 }

@@ -33,7 +33,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let amount =
             i128::from(args.whole("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
         let place = needed(value)?;
-        moved(place.net.addr(), amount).map(shown).ok_or_else(|| invalid("the sum is no address"))
+        moved(place.net.addr(), amount).map(shown).ok_or_else(|| invalid("the result is not a valid address"))
     });
     add(env, "ipsubnet", ipsubnet);
     add(env, "nthhost", |value, args| {
@@ -71,7 +71,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let Some(first) = places.first() else { return Ok(Value::from(())) };
         let mut net = first.net.trunc();
         while !places.iter().all(|place| (Place { net, has_prefix: true }).covers(place)) {
-            net = net.supernet().ok_or_else(|| invalid("the networks have nothing in common"))?;
+            net = net.supernet().ok_or_else(|| invalid("the networks have no common supernet"))?;
         }
         Ok(Value::from(net.to_string()))
     });
@@ -88,7 +88,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let place = Place::of(value, None).filter(|place| place.version() == 6);
         let (Some(mac), Some(place)) = (mac, place) else { return Ok(no()) };
         let mac = mac.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        // `ff:fe` in the middle, and the bit turned that says who gave the address.
+        // Insert `ff:fe` in the middle and flip the universal/local bit.
         let host = (mac & !0xff_ffff) << 16 | 0xff_fe00_0000 | (mac & 0xff_ffff);
         let host = host ^ (2 << 56);
         Ok(Value::from(Ipv6Addr::from(number(place.net.network()) | u128::from(host)).to_string()))
@@ -164,7 +164,7 @@ fn inside(value: &Value, args: &mut Args) -> Result<bool, Error> {
 }
 
 fn needed(value: &Value) -> Result<Place, Error> {
-    let wrong = || invalid(format!("`{}` is no address", text_of(value).unwrap_or_default()));
+    let wrong = || invalid(format!("`{}` is not an IP address", text_of(value).unwrap_or_default()));
     Place::of(value, None).ok_or_else(wrong)
 }
 
@@ -200,7 +200,8 @@ fn neighbour(value: &Value, args: &mut Args, direction: i128) -> Result<Value, E
     Ok(found.map_or_else(|| Value::from(()), shown))
 }
 
-/// `'10.0.0.0/8' | ipsubnet(16, 3)`: networks of a size in a network, or around an address.
+/// Computes the subnets of a network, or the networks that contain an address:
+/// `'10.0.0.0/8' | ipsubnet(16, 3)`.
 fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let query = args.text("query")?.unwrap_or_default();
     let index = args.whole("index")?;
@@ -226,7 +227,7 @@ fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
     }
     if is_address {
         let nth = index.unwrap_or(0);
-        // Networks around an address, the largest first.
+        // The networks that contain the address, largest first.
         let sizes: Vec<u8> = (prefix..net.prefix_len()).collect();
         let place = if nth < 0 {
             sizes.len().checked_sub(nth.unsigned_abs().try_into().unwrap_or(usize::MAX))

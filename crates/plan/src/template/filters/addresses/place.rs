@@ -1,4 +1,4 @@
-//! An address with the network that it is in, and what can be asked of it.
+//! An IP address with its network, and the `ipaddr` queries on it.
 
 use std::net::IpAddr;
 
@@ -8,15 +8,15 @@ use minijinja::value::{Value, ValueKind};
 
 use super::super::invalid;
 
-/// An address with the network that it is in, and how it was written.
+/// An IP address with its network.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) net: IpNet,
-    /// There was a prefix: `10.0.0.1/8`.
+    /// Whether it was written with a prefix: `10.0.0.1/8`.
     pub(super) has_prefix: bool,
 }
 
-/// Networks whose addresses are for one site, one link, or no use at all.
+/// The private, link-local and reserved networks.
 const NOT_PUBLIC: [&str; 26] = [
     "0.0.0.0/8",
     "10.0.0.0/8",
@@ -46,12 +46,12 @@ const NOT_PUBLIC: [&str; 26] = [
     "5f00::/16",
 ];
 
-/// An answer of no.
+/// Returns `false`, the result of a failed query.
 pub(super) fn no() -> Value {
     Value::from(false)
 }
 
-/// The address as a text.
+/// Formats the address as a string value.
 pub(super) fn shown(address: IpAddr) -> Value {
     Value::from(address.to_string())
 }
@@ -63,7 +63,7 @@ pub(super) fn number(address: IpAddr) -> u128 {
     }
 }
 
-/// The address `number`, of the same version as `like`.
+/// Converts `number` to an address of the same IP version as `like`.
 pub(super) fn address(number: u128, like: IpAddr) -> Option<IpAddr> {
     match like {
         IpAddr::V4(_) => u32::try_from(number).ok().map(|number| IpAddr::V4(number.into())),
@@ -76,7 +76,7 @@ pub(super) fn moved(from: IpAddr, by: i128) -> Option<IpAddr> {
 }
 
 impl Place {
-    /// What `value` names; nothing when it is no address, or one of another version.
+    /// Parses `value`. Returns `None` if it is not an address of the requested `version`.
     pub(super) fn of(value: &Value, version: Option<u8>) -> Option<Self> {
         let text = match value.kind() {
             ValueKind::String => value.as_str()?.trim().to_owned(),
@@ -107,17 +107,17 @@ impl Place {
         if self.net.addr().is_ipv4() { 4 } else { 6 }
     }
 
-    /// Bits for hosts.
+    /// Returns the number of host bits.
     pub(super) fn host_bits(&self) -> u32 {
         u32::from(self.net.max_prefix_len() - self.net.prefix_len())
     }
 
-    /// First and last address.
+    /// Returns the first and last address.
     pub(super) fn ends(&self) -> (u128, u128) {
         (number(self.net.network()), number(self.net.broadcast()))
     }
 
-    /// First and last address that a host may have.
+    /// Returns the first and last usable host address.
     pub(super) fn usable(&self) -> (u128, u128) {
         let (first, last) = self.ends();
         if self.host_bits() < 2 { (first, last) } else { (first + 1, last - 1) }
@@ -134,7 +134,7 @@ impl Place {
         !address.is_multicast() && !NOT_PUBLIC.iter().any(|net| inside(net))
     }
 
-    /// The address at a place of the network; from its end when negative.
+    /// Returns the `nth` address of the network, counting from the end if negative.
     pub(super) fn nth(&self, nth: i128) -> Option<IpAddr> {
         let (first, last) = self.ends();
         let number = if nth < 0 {
@@ -145,8 +145,8 @@ impl Place {
         (first..=last).contains(&number).then(|| address(number, self.net.addr())).flatten()
     }
 
-    /// What `query` asks; `false` or nothing when the answer is no.
-    #[expect(clippy::too_many_lines, reason = "one line for each thing that can be asked")]
+    /// Evaluates `query`. A negative result is `false` or none.
+    #[expect(clippy::too_many_lines, reason = "one match arm per query")]
     pub(super) fn query(&self, query: &str, value: &Value) -> Result<Value, Error> {
         let net = self.net;
         let (ip, network, broadcast) = (net.addr(), net.network(), net.broadcast());
@@ -159,7 +159,7 @@ impl Place {
             if self.has_prefix {
                 Ok(())
             } else {
-                Err(invalid("it is an address without a network"))
+                Err(invalid("the address has no network prefix"))
             }
         };
         let usable = |number: u128| {
@@ -217,7 +217,7 @@ impl Place {
                 let flip = match (self.host_bits(), number(ip) % 4) {
                     (1, _) => 1,
                     (2, 1 | 2) => 3,
-                    _ => return Err(invalid("it is no end of a line between two")),
+                    _ => return Err(invalid("the address is not an end of a point-to-point link")),
                 };
                 address(number(ip) ^ flip, ip).map_or_else(none, shown)
             }
@@ -262,7 +262,8 @@ impl Place {
         })
     }
 
-    /// A number asks for the host at this place, a network whether the address is in it.
+    /// Evaluates a query that is a number (the host at that index) or a network (whether it
+    /// contains the address).
     pub(super) fn other(&self, query: &str, value: &Value) -> Result<Value, Error> {
         if let Ok(nth) = query.parse::<i128>() {
             if self.host_bits() == 0 {
@@ -274,18 +275,18 @@ impl Place {
         match Place::of(&Value::from(query), None) {
             Some(outer) if outer.covers(self) => Ok(value.clone()),
             Some(_) => Ok(Value::from(())),
-            None => Err(invalid(format!("an address has no `{query}`"))),
+            None => Err(invalid(format!("unknown query `{query}` for an IP address"))),
         }
     }
 
-    /// How many addresses there are, less `without`.
+    /// Returns the number of addresses, minus `without`.
     pub(super) fn size(&self, without: u128) -> Value {
-        // The one network with 2¹²⁸ addresses has more than a number holds.
+        // The size of the one network with 2¹²⁸ addresses does not fit in a `u128`.
         Value::from(1_u128.checked_shl(self.host_bits()).unwrap_or(u128::MAX) - without)
     }
 }
 
-/// The name that an address has in the reverse zones of DNS.
+/// Returns the reverse DNS name of an address.
 fn reverse(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => {
