@@ -8,13 +8,14 @@ use std::path::PathBuf;
 const FILES: [&str; 6] =
     ["rpc.proto", "kv.proto", "auth.proto", "lock.proto", "election.proto", "health.proto"];
 
-/// The packages whose messages have a form in JSON too.
+/// The packages whose messages also have a JSON representation.
 const JSON: [&str; 5] = ["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb"];
 
-/// Bytes fields become `Bytes`: a key or value is a slice of the buffer it was received in.
+/// Generates the code. Bytes fields become `Bytes`, so a key or value is a slice of its receive
+/// buffer.
 fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
-    // JSON has the names of the fields as they stand in `proto/`, as etcd's gateway writes them.
+    // JSON uses the field names from `proto/` unchanged, as etcd's gateway does.
     let mut json = pbjson_build::Builder::new();
     json.preserve_proto_field_names().ignore_unknown_fields().ignore_unknown_enum_variants();
     for file in &descriptors.file {
@@ -26,14 +27,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         .include_file("pb.rs")
         .compile_fds(descriptors)?;
     json.build(&JSON.map(|package| format!(".{package}")))?;
-    // What reads and writes JSON must stand in the module of its messages.
+    // The JSON serializers must be in the same module as their messages.
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     for package in JSON {
         let mut serde = fs::File::open(out.join(format!("{package}.serde.rs")))?;
         let messages = out.join(format!("{package}.rs"));
         std::io::copy(&mut serde, &mut OpenOptions::new().append(true).open(messages)?)?;
     }
-    // `compile_fds` does not know the files.
+    // `compile_fds` does not know the source files, so they are listed for Cargo here.
     for file in FILES {
         println!("cargo::rerun-if-changed=proto/{file}");
     }

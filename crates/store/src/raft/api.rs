@@ -1,6 +1,6 @@
-//! What the node asks of consensus: propose, read safely, change membership, tell how it stands.
+//! The consensus interface: proposals, linearizable reads, membership changes and status.
 //!
-//! The etcd services are written against [`Consensus`] and nothing else of this room.
+//! The etcd services depend only on [`Consensus`], not on the rest of this module.
 
 use std::collections::BTreeMap;
 
@@ -12,48 +12,48 @@ use crate::store::types::{ClusterId, Command, LeaseId, MemberId, MemberRecord, O
 /// A command that was committed and applied on this member.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// Its log index.
+    /// The log index of the command.
     pub index: u64,
-    /// The term it was committed in.
+    /// The term in which the command was committed.
     pub term: u64,
-    /// The state machine's answer.
+    /// The result from the state machine.
     pub outcome: Outcome,
 }
 
-/// Why consensus could not do it. Each maps to one of etcd's errors (rpc layer).
+/// A failed consensus operation. The RPC layer maps each variant to an etcd error.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 pub enum ConsensusError {
     /// There is no leader.
     #[error("no leader")]
     NoLeader,
-    /// The leader changed while waiting; a write may or may not have been made.
+    /// The leader changed during the request; a write may or may not have been applied.
     #[error("leader changed")]
     LeaderChanged,
-    /// No answer within the request time-out; a write may or may not have been made.
+    /// The request timed out; a write may or may not have been applied.
     #[error("request timed out")]
     Timeout,
     /// The connection to the leader was lost while waiting.
     #[error("request timed out, possibly due to connection lost")]
     ConnectionLost,
-    /// Only the leader can do this, and this member is not it.
+    /// The operation requires the leader, and this member is not the leader.
     #[error("not leader")]
     NotLeader,
     /// No such member.
     #[error("member not found")]
     MemberNotFound,
-    /// The member's number or name is taken.
+    /// The member ID or name is already in use.
     #[error("member ID already exist")]
     MemberExists,
     /// Another member has one of the peer URLs.
     #[error("Peer URLs already exists")]
     PeerUrlExists,
-    /// It is a voter already.
+    /// The member is already a voter.
     #[error("can only promote a learner member")]
     NotLearner,
-    /// It has not caught up.
+    /// The learner has not caught up with the leader.
     #[error("can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// One learner at a time.
+    /// Only one learner is allowed at a time.
     #[error("too many learner members in cluster")]
     TooManyLearners,
     /// The change would leave too few started members.
@@ -62,10 +62,10 @@ pub enum ConsensusError {
     /// The change would leave the cluster without a healthy quorum.
     #[error("unhealthy cluster")]
     Unhealthy,
-    /// Leadership cannot go to this member.
+    /// Leadership cannot be transferred to the given member.
     #[error("bad leader transferee")]
     BadTransferee,
-    /// More requests wait than the member takes.
+    /// The limit on pending requests is reached.
     #[error("too many requests")]
     TooManyRequests,
     /// The member is stopping.
@@ -73,15 +73,15 @@ pub enum ConsensusError {
     Stopped,
 }
 
-/// How a member stands.
+/// The Raft status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This member.
+    /// The ID of this member.
     pub id: MemberId,
     /// The current term.
     pub term: u64,
-    /// The leader, if there is one: `None` also when the last one has been silent, or this member
-    /// leads and no quorum answered it, for one and a half election time-outs.
+    /// The leader, if any. Also `None` if, for 1.5 election timeouts, the last leader has been
+    /// silent or this member has been leader without a response from a quorum.
     pub leader: Option<MemberId>,
     /// Last log index on this member.
     pub last_log_index: u64,
@@ -89,34 +89,34 @@ pub struct RaftStatus {
     pub committed_index: u64,
     /// Last applied index.
     pub applied_index: u64,
-    /// Members that vote.
+    /// The voting members.
     pub voters: Vec<MemberId>,
-    /// Members that only learn.
+    /// The non-voting members.
     pub learners: Vec<MemberId>,
-    /// Of the learners those that are to vote as soon as they have caught up.
+    /// The learners that are promoted automatically once they have caught up.
     pub voters_to_be: Vec<MemberId>,
-    /// On the leader: how far each other member's log is known to match.
+    /// On the leader: the highest log index known to be replicated on each other member.
     pub matched: BTreeMap<MemberId, u64>,
-    /// This member was removed from the cluster: its data is of no use any more, and it must not
-    /// be started again under this number.
+    /// Whether this member was removed from the cluster. Its data is then obsolete, and it must not
+    /// be restarted with this ID.
     pub removed: bool,
-    /// A peer said that this cluster took the place of the member's own, by a restore or a reset: its
-    /// data is of the past, and it must not go on.
+    /// The cluster that, according to a peer, replaced this member's cluster through a restore or
+    /// reset. The member's data is then stale, and it must stop.
     pub superseded: Option<ClusterId>,
-    /// Why this member's log can take only little more, if so: its disk is (nearly) full.
+    /// The reason why the log is running out of space, if the disk is full or nearly full.
     pub low_space: Option<String>,
-    /// Why this member stopped for good, for example an I/O error of its log. It takes no part in
-    /// the cluster until it is started again.
+    /// The fatal error that stopped this member, such as an I/O error in its log. The member does
+    /// not participate in the cluster until it is restarted.
     pub failed: Option<String>,
 }
 
 impl RaftStatus {
-    /// Whether this member leads.
+    /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == Some(self.id)
     }
 
-    /// Whether this member leads and another one could instead.
+    /// Returns whether this member is the leader and another voter could take over.
     pub fn can_hand_over(&self) -> bool {
         self.is_leader() && self.voters.len() > 1
     }
@@ -127,44 +127,45 @@ impl RaftStatus {
     }
 }
 
-/// A lease as its leader sees it.
+/// The leader's view of a lease.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LeaseView {
-    /// Granted seconds.
+    /// The granted TTL in seconds.
     pub granted_ttl: i64,
-    /// Seconds left; -1 when there is no such lease.
+    /// The remaining TTL in seconds, or -1 if the lease does not exist.
     pub ttl: i64,
-    /// Keys attached to it, sorted.
+    /// The keys attached to the lease, sorted.
     pub keys: Vec<bytes::Bytes>,
 }
 
-/// Consensus as the layers above see it. One per member; all methods may be called on any member
-/// and are forwarded to the leader where that is needed.
+/// The consensus interface for the upper layers, one instance per member. All methods can be called
+/// on any member and are forwarded to the leader when necessary.
 pub trait Consensus: Send + Sync + 'static {
     /// Replicates `command` and waits until it is applied **on this member**, so that a read here
     /// sees it. Times out after etcd's 5 s + 2 × election time-out.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ConsensusError>>;
 
-    /// Waits until this member has applied all that was committed before the call (ReadIndex):
-    /// afterwards a local read is linearizable. Calls made together share one round.
+    /// Waits until this member has applied everything committed before the call (`ReadIndex`),
+    /// after which a local read is linearizable. Concurrent calls share one round.
     fn read_barrier(&self) -> BoxFuture<'_, Result<(), ConsensusError>>;
 
-    /// Renews a lease on the leader. Gives the new TTL in seconds, 0 when there is no such lease.
+    /// Renews a lease on the leader. Returns the new TTL in seconds, or 0 if the lease does not
+    /// exist.
     fn lease_renew(&self, id: LeaseId) -> BoxFuture<'_, Result<i64, ConsensusError>>;
 
-    /// Asks the leader how long a lease has left.
+    /// Queries the leader for the remaining TTL of a lease.
     fn lease_view(
         &self,
         id: LeaseId,
         keys: bool,
     ) -> BoxFuture<'_, Result<LeaseView, ConsensusError>>;
 
-    /// Puts leases into the order in which they end, as far as this member knows: only the leader
-    /// does, on others they stay as they are.
+    /// Sorts leases by expiry time. Only the leader knows these times; other members leave the
+    /// order unchanged.
     fn lease_sort(&self, leases: &mut [LeaseId]);
 
-    /// Adds a member as learner and records it. `voter` asks for automatic promotion once it has
-    /// caught up. Answers at once, before the member has started.
+    /// Adds a member as a learner and stores its record. `voter` requests automatic promotion once
+    /// it has caught up. Returns without waiting for the member to start.
     fn member_add(
         &self,
         member: MemberRecord,
@@ -174,7 +175,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// Makes a learner that is in sync (at least 90 % of the leader's log) a voter.
     fn member_promote(&self, id: MemberId) -> BoxFuture<'_, Result<(), ConsensusError>>;
 
-    /// Removes a member. A leader that is removed hands over first.
+    /// Removes a member. A leader transfers leadership before it is removed.
     fn member_remove(&self, id: MemberId) -> BoxFuture<'_, Result<(), ConsensusError>>;
 
     /// Changes a member's peer URLs.
@@ -187,22 +188,22 @@ pub trait Consensus: Send + Sync + 'static {
     /// Moves leadership to `to`, or to the most advanced voter. Only on the leader.
     fn transfer_leader(&self, to: Option<MemberId>) -> BoxFuture<'_, Result<(), ConsensusError>>;
 
-    /// How this member stands, live.
+    /// Returns a receiver for this member's live status.
     fn status(&self) -> watch::Receiver<RaftStatus>;
 
     /// Writes a snapshot file now and lets the log be purged up to it; waits until it is on disk.
     fn snapshot_now(&self) -> BoxFuture<'_, Result<(), ConsensusError>>;
 
-    /// Hands leadership over before a stop, if this member leads. It is tried once: a second call returns at
-    /// once.
+    /// Transfers leadership before shutdown, if this member is the leader. Only one attempt is
+    /// made: a second call returns immediately.
     fn resign(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Says that all members are being stopped: this one hands nothing over then.
+    /// Signals that all members are stopping, so that this member skips the leader transfer.
     fn all_stop(&self) {}
 
-    /// [Resigns](Self::resign), then stops: nothing is accepted any more and
-    /// everything that was acknowledged is on disk.
+    /// [Resigns](Self::resign), then stops. Afterwards no request is accepted, and every
+    /// acknowledged write is on disk.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }

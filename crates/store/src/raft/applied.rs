@@ -1,7 +1,7 @@
-//! How far this member has applied the log, and who waits for it to get further.
+//! Tracks the applied index and the tasks that wait for it to advance.
 //!
-//! Those who wait for an entry stand in a queue ordered by index, so that each batch wakes exactly
-//! those whose turn it is, however many wait.
+//! Waiters are queued by index, so each batch wakes only those whose entry was applied, regardless
+//! of the queue length.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -10,21 +10,22 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-/// Those who gave up are looked for when so many wait, and whenever that number has doubled.
+/// Cancelled waiters are swept when the queue reaches this length, and again whenever it has
+/// doubled.
 const SWEEP_MIN: usize = 1024;
 
 /// The member has stopped and will apply nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stopped;
 
-/// What is known of applied entries. Clones share it.
+/// A read handle for the applied index. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Applied {
     index: watch::Receiver<u64>,
     queue: Arc<Mutex<Queue>>,
 }
 
-/// The side that applies. Dropping it tells all who wait that nothing more will come.
+/// The write handle for the applied index. Dropping it fails all waiters.
 pub(crate) struct Applying {
     index: watch::Sender<u64>,
     queue: Arc<Mutex<Queue>>,
@@ -41,7 +42,7 @@ struct Waiting {
     reached: oneshot::Sender<()>,
 }
 
-/// Both sides, at index 0.
+/// Creates both handles, starting at index 0.
 pub(crate) fn applied() -> (Applying, Applied) {
     let (sender, index) = watch::channel(0);
     let queue = Queue { waiting: BinaryHeap::new(), sweep_at: SWEEP_MIN, stopped: false };
@@ -50,9 +51,10 @@ pub(crate) fn applied() -> (Applying, Applied) {
 }
 
 impl Applying {
-    /// Everything up to `index` is applied.
+    /// Marks all entries up to `index` as applied.
     pub(crate) fn upto(&self, index: u64) {
-        // Before the queue is looked at: who comes too late for this look sees the index.
+        // Publish before draining the queue, so that a waiter that arrives later sees the new
+        // index.
         self.index.send_replace(index);
         let mut reached = Vec::new();
         {
@@ -62,7 +64,7 @@ impl Applying {
             }
         }
         for Reverse(waiting) in reached {
-            // Who gave up does not mind.
+            // The waiter may have been cancelled.
             let _ = waiting.reached.send(());
         }
     }
@@ -77,12 +79,12 @@ impl Drop for Applying {
 }
 
 impl Applied {
-    /// The last applied index.
+    /// Returns the last applied index.
     pub(crate) fn index(&self) -> u64 {
         *self.index.borrow()
     }
 
-    /// To be told of every change.
+    /// Subscribes to changes of the applied index.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.index.clone()
     }
@@ -110,7 +112,7 @@ impl Applied {
 }
 
 impl Queue {
-    /// Forgets those who gave up, so that a member that gets no further does not collect them.
+    /// Drops cancelled waiters, so that they do not accumulate on a stalled member.
     fn sweep(&mut self) {
         if self.waiting.len() >= self.sweep_at {
             self.waiting.retain(|Reverse(waiting)| !waiting.reached.is_closed());

@@ -1,7 +1,7 @@
-//! Keeps the checkpoint up with the state, off the path of any request, and starts from it.
+//! Updates the checkpoint in the background and loads the state from it at startup.
 //!
-//! The checkpoint is a convenience: whatever is wrong with it, the member starts from its newest
-//! snapshot and the log instead, and begins a new checkpoint with a full export.
+//! The checkpoint is only an optimization. If it is unusable for any reason, the member starts from
+//! its newest snapshot and the log, and writes a new checkpoint with a full export.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,42 +19,44 @@ use crate::store::checkpoint::{
 use crate::store::state::{Changes, Import, Record, Replaced, State};
 use crate::store::types::ClusterId;
 
-/// The checkpoint's directory in the member's.
+/// The name of the checkpoint directory within the member directory.
 pub const CHECKPOINT: &str = "checkpoint";
-/// Between two batches of changes: what a start has to replay from the log.
+/// The interval between batches of changes, which bounds the log replay at startup.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// With so many changes the next batch does not wait.
+/// The size of pending changes at which the next batch is written early.
 const CHANGES_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Most records in one transaction, and about their bytes: they are in memory while it is made, and until its end
-/// sled keeps all that it replaces, 3 to 10 KB for each entry. More changes than that are several transactions, and
-/// a process that is killed between them starts from the snapshot and the log.
+/// The maximum number of records in one transaction and, below, their approximate maximum size. The
+/// records stay in memory during the transaction, and sled retains everything it replaces until the
+/// end, 3 to 10 KB per entry. Larger change sets are split into several transactions; a process
+/// killed between them restarts from the snapshot and the log.
 const BATCH_RECORDS: usize = 2048;
 const BATCH_BYTES: usize = 1024 * 1024;
-/// How often it is looked how many there are.
+/// The interval at which the size of pending changes is polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// A start goes on without a checkpoint of which no record came for about so long.
+/// Startup proceeds without the checkpoint if no record was read for about this long.
 const STALL: Duration = Duration::from_secs(30);
-/// Pause after the checkpoint failed and was set aside.
+/// The delay before retrying after the checkpoint failed and was set aside.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
-/// How many compacted versions are freed before other tasks get their turn.
+/// The number of compacted versions freed before yielding to other tasks.
 const TRIM_STEP: usize = 1000;
 
-/// A request to bring the checkpoint up to date. It is answered by being dropped.
+/// A request to bring the checkpoint up to date. Dropping the sender signals completion.
 type CatchUp = oneshot::Sender<()>;
 
-/// The checkpoint of a member.
+/// The background task that maintains a member's checkpoint.
 pub(crate) struct Keeper {
     checkpointer: Arc<Checkpointer>,
     observer: Option<Observer>,
     cluster: ClusterId,
     state: Arc<State>,
-    /// It holds the state up to some entry, and only changes need to be added.
+    /// Whether the checkpoint holds the full state up to some entry, so that only changes need to
+    /// be added.
     complete: bool,
     catch_up: (mpsc::UnboundedSender<CatchUp>, mpsc::UnboundedReceiver<CatchUp>),
 }
 
-/// The checkpoint of a running member, for others than its keeper. Of no effect once the member
-/// has stopped, or when it goes on without a checkpoint.
+/// A handle to the checkpoint of a running member. It has no effect if the member has stopped or
+/// runs without a checkpoint.
 #[derive(Clone, Default)]
 pub struct CheckpointHandle {
     checkpointer: Weak<Checkpointer>,
@@ -62,11 +64,11 @@ pub struct CheckpointHandle {
 }
 
 impl CheckpointHandle {
-    /// Rewrites it into fresh files, without what is dead. Done at once when there is none, or
-    /// none that is whole: that will be written afresh anyway. After another error it was set
-    /// aside, and the member writes a new one.
+    /// Rewrites the checkpoint into new files without dead data. Succeeds immediately if the
+    /// checkpoint is missing or incomplete, since it will be rewritten anyway. On any other error
+    /// the checkpoint is set aside, and the member writes a new one.
     pub async fn defragment(&self) -> Result<(), CheckpointError> {
-        // What was compacted just now is dead only once the checkpoint has learned of it.
+        // Recently compacted versions become dead data only after the checkpoint has caught up.
         if let Some(requests) = &self.catch_up {
             let (request, answered) = oneshot::channel();
             drop(requests.send(request));
@@ -86,29 +88,30 @@ impl CheckpointHandle {
     }
 }
 
-/// Why a batch did not become durable.
+/// A failure to persist a batch.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeepError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    #[error("the checkpoint's thread ended")]
+    #[error("the checkpoint thread exited")]
     Ended,
 }
 
-/// Why there is no checkpoint to go on with.
+/// A failure to open the checkpoint.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    #[error("cannot read it: {0}")]
+    #[error("cannot read the checkpoint: {0}")]
     Thread(#[from] std::io::Error),
-    #[error("reading it ended with a panic")]
+    #[error("the checkpoint reader panicked")]
     Ended,
-    #[error("nothing more came of it within {} s; stop the member and remove the directory", STALL.as_secs())]
+    #[error("reading the checkpoint made no progress for {} s; stop the member and remove the \
+         directory", STALL.as_secs())]
     Stalled,
 }
 
-/// What was read.
+/// An opened checkpoint and the records read from it.
 struct Found {
     checkpointer: Checkpointer,
     loaded: Loaded,
@@ -116,9 +119,9 @@ struct Found {
 }
 
 impl Found {
-    /// Counts the records in `progress`.
+    /// Reads the checkpoint, counting its records in `progress`.
     fn read(dir: &Path, progress: &AtomicU64) -> Result<Self, CheckpointError> {
-        // Taken in one by one: all of them beside the state would be all of it twice.
+        // Import records one by one: buffering them all would hold the state in memory twice.
         let mut import = Import::new();
         let (checkpointer, loaded) = Checkpointer::open(dir, |key, value| {
             progress.fetch_add(1, Ordering::Relaxed);
@@ -128,7 +131,7 @@ impl Found {
     }
 }
 
-/// What `work` gives, or nothing once `progress` stood still for `stall`.
+/// Returns the output of `work`, or `None` if `progress` does not change for `stall`.
 async fn unless_stalled<W: Future>(
     work: W,
     stall: Duration,
@@ -148,8 +151,8 @@ async fn unless_stalled<W: Future>(
 }
 
 impl Keeper {
-    /// Opens the checkpoint in `dir` and fills `state`, which must be new, from it if it is whole
-    /// and of this cluster. Blocks on the disk.
+    /// Opens the checkpoint in `dir` and, if it is complete and belongs to this cluster, loads it
+    /// into `state`, which must be new. Blocks on disk I/O.
     #[cfg(test)]
     pub(crate) fn open(
         dir: &Path,
@@ -159,8 +162,8 @@ impl Keeper {
         Ok(Self::of(Found::read(dir, &AtomicU64::new(0))?, cluster, state))
     }
 
-    /// The same without blocking, and without waiting for a checkpoint that gives nothing any more: its
-    /// backend may wait for ever for itself.
+    /// Opens and loads the checkpoint without blocking. Gives up if reading stalls, because the
+    /// backend can deadlock.
     pub(crate) async fn open_unless_stalled(
         dir: PathBuf,
         cluster: ClusterId,
@@ -169,7 +172,7 @@ impl Keeper {
         let progress = Arc::new(AtomicU64::new(0));
         let (sender, found) = oneshot::channel();
         let reading = progress.clone();
-        // A thread that nobody waits for at the end.
+        // Use a detached thread, so that shutdown does not wait for it.
         std::thread::Builder::new()
             .name("checkpoint-read".to_owned())
             .spawn(move || drop(sender.send(Found::read(&dir, &reading))))?;
@@ -202,12 +205,12 @@ impl Keeper {
         }
     }
 
-    /// With somebody who is told how long each batch took.
+    /// Sets the observer that receives the duration of each batch.
     pub(crate) fn observed_by(self, observer: Option<Observer>) -> Self {
         Self { observer, ..self }
     }
 
-    /// For who wants to know its size or have it rewritten.
+    /// Returns a handle for maintenance of the checkpoint, such as defragmentation.
     pub(crate) fn handle(&self) -> CheckpointHandle {
         CheckpointHandle {
             checkpointer: Arc::downgrade(&self.checkpointer),
@@ -215,7 +218,7 @@ impl Keeper {
         }
     }
 
-    /// Adds what changed, again and again.
+    /// Writes changes to the checkpoint in a loop.
     pub(crate) async fn run(mut self) {
         let mut request: Option<CatchUp> = None;
         loop {
@@ -224,7 +227,7 @@ impl Keeper {
             request = match kept {
                 Ok(()) => self.pause().await,
                 Err(error) => {
-                    tracing::warn!(%error, "the checkpoint begins afresh");
+                    tracing::warn!(%error, "checkpoint update failed; rebuilding the checkpoint");
                     self.complete = false;
                     timeout(RETRY_PAUSE, self.catch_up.1.recv()).await.ok().flatten()
                 }
@@ -232,7 +235,7 @@ impl Keeper {
         }
     }
 
-    /// Waits until there is enough to do, or until a request comes.
+    /// Waits until a batch is due or a catch-up request arrives.
     async fn pause(&mut self) -> Option<CatchUp> {
         let end = tokio::time::Instant::now() + INTERVAL;
         while tokio::time::Instant::now() < end && self.state.unsaved_bytes() < CHANGES_BYTES_MAX {
@@ -243,9 +246,9 @@ impl Keeper {
         None
     }
 
-    /// Adds what changed, and removes all that was compacted.
+    /// Writes pending changes and removes all compacted versions.
     async fn catch_up(&mut self) -> Result<(), KeepError> {
-        // The state keeps a compacted version for as long as the checkpoint lacks its successor.
+        // The state retains a compacted version until the checkpoint contains its successor.
         self.keep().await?;
         while self.state.trim(TRIM_STEP) {
             tokio::task::yield_now().await;
@@ -253,7 +256,7 @@ impl Keeper {
         self.keep().await
     }
 
-    /// Adds what changed since the last time, or begins with everything.
+    /// Writes the changes since the last call, or the full state if the checkpoint is incomplete.
     pub(crate) async fn keep(&mut self) -> Result<(), KeepError> {
         let changes = if self.complete { self.state.take_dirty() } else { None };
         match changes {
@@ -263,11 +266,12 @@ impl Keeper {
         }
     }
 
-    /// Writes the whole state, and has changes marked from its moment on. Batch by batch, since a member that
-    /// is stopped meanwhile does not wait for all of it.
+    /// Writes the full state and starts tracking changes from that point. Batches are committed one
+    /// by one, so that shutdown need not wait for all of them.
     async fn begin(&mut self) -> Result<(), KeepError> {
         self.complete = false;
-        // A large state has just come from a snapshot, which the next start can use too. Joining goes first.
+        // A large state was just loaded from a snapshot, which the next start can also use. Give
+        // priority to joining the cluster.
         if self.state.size_bytes().total > CHANGES_BYTES_MAX {
             sleep(INTERVAL).await;
         }
@@ -287,8 +291,8 @@ impl Keeper {
         Mark { index, term, beside: Bytes::copy_from_slice(&self.cluster.to_le_bytes()) }
     }
 
-    /// Makes batches durable. All are handed over at once: a member that is stopped meanwhile ends with all of
-    /// them.
+    /// Persists batches. They are submitted together, so a member that is stopped meanwhile still
+    /// writes all of them.
     async fn commit(&self, batches: Batches) -> Result<(), KeepError> {
         let started = Instant::now();
         let (done, durable) = oneshot::channel();
@@ -301,10 +305,10 @@ impl Keeper {
     }
 }
 
-/// Fills `state` from a checkpoint's records; gives whether it could.
+/// Loads a checkpoint's records into `state`. Returns whether that succeeded.
 fn fill(state: &State, mark: &Mark, cluster: ClusterId, import: Import) -> bool {
     if *mark.beside != cluster.to_le_bytes() {
-        tracing::warn!("the checkpoint is of another cluster");
+        tracing::warn!("the checkpoint belongs to another cluster");
         return false;
     }
     if let Err(error) = state.install(import) {
@@ -316,17 +320,17 @@ fn fill(state: &State, mark: &Mark, cluster: ClusterId, import: Import) -> bool 
     true
 }
 
-/// Records as transactions of a bounded size; the last one has the mark.
+/// Splits records into transactions of bounded size. The last transaction carries the mark.
 struct Portions<R> {
     records: R,
-    /// The first one begins with an empty checkpoint.
+    /// Whether the first transaction clears the checkpoint.
     reset: bool,
-    /// `None` once all were given.
+    /// `None` after the last transaction has been yielded.
     mark: Option<Mark>,
 }
 
 impl<R: Iterator<Item = Result<Record, Replaced>>> Portions<R> {
-    /// Some records, and whether they are the last.
+    /// Returns the next records and whether they are the last.
     fn take(&mut self) -> Result<(Vec<Change>, bool), Replaced> {
         let (mut changes, mut bytes) = (Vec::new(), 0);
         while changes.len() < BATCH_RECORDS && bytes < BATCH_BYTES {

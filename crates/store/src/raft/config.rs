@@ -1,4 +1,4 @@
-//! What a member is started with, and what openraft makes of it.
+//! Member startup options and their translation into the openraft configuration.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,20 +13,21 @@ use super::net::traffic::Traffic;
 use crate::store::types::{ClusterId, MemberRecord};
 use crate::store::wal::WalError;
 
-/// Entries that stay in the log behind a snapshot, so that a follower that was away for a moment
+/// The number of entries retained in the log before a snapshot, so that a briefly offline follower
 /// needs no snapshot (etcd's `SnapshotCatchUpEntries`).
 const CATCH_UP_ENTRIES: u64 = 5_000;
 
-/// Entries purged at once, at least.
+/// The minimum number of entries purged at a time.
 const PURGE_ENTRIES: u64 = 1_000;
 
-/// How long members wait for each other.
+/// The heartbeat interval and election timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Milliseconds between heartbeats (etcd's `--heartbeat-interval`, default 100).
     pub heartbeat_ms: u64,
-    /// About how many milliseconds after the last word of a leader another member stands for
-    /// election (etcd's `--election-timeout`, default 1000): between 0.9 and 1.2 times this.
+    /// The approximate time in milliseconds from the last leader contact until a member starts an
+    /// election (etcd's `--election-timeout`, default 1000). The actual time is 0.9 to 1.2 times
+    /// this value.
     pub election_ms: u64,
 }
 
@@ -37,65 +38,66 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// How long a request may take: etcd's 5 s + 2 × election time-out.
+    /// Returns the request timeout: as in etcd, 5 s + 2 × election timeout.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election()
     }
 
-    /// How long a leader may be silent, or be left alone by a quorum, until it counts for none: a
-    /// little longer than an election takes to begin, so that there is none while all is well.
+    /// Returns the time after which a leader that is silent or has no quorum is considered lost. It
+    /// is slightly longer than the time until an election starts, so that a healthy cluster does
+    /// not appear leaderless.
     pub(crate) fn leader_patience(&self) -> Duration {
         self.election() * 3 / 2
     }
 
-    /// The election time-out.
+    /// Returns the election timeout.
     pub(crate) fn election(&self) -> Duration {
         Duration::from_millis(self.election_ms)
     }
 }
 
-/// What a member is started with.
+/// The startup options of a member.
 #[derive(Clone)]
 pub struct RaftOptions {
-    /// The cluster it belongs to.
+    /// The cluster that the member belongs to.
     pub cluster: ClusterId,
-    /// The clusters that this one took the place of, by a restore or a reset: their members are told
-    /// so when they speak to this one.
+    /// The clusters that this one replaced through a restore or reset. Their members are notified
+    /// when they contact this member.
     pub supersedes: Vec<ClusterId>,
-    /// This member. Its peer URLs are what others reach it by; name and client URLs are published
-    /// to the cluster when they differ from what it knows.
+    /// The record of this member. Peers connect to its peer URLs; its name and client URLs are
+    /// published when they differ from the cluster's record.
     pub member: MemberRecord,
-    /// Where log, snapshots and checkpoint are; created when it is not there.
+    /// The directory for the log, snapshots and checkpoint. Created if missing.
     pub dir: PathBuf,
-    /// Where it listens for peers.
+    /// The addresses on which to listen for peers.
     pub listen: Vec<SocketAddr>,
-    /// How members authenticate each other; `None`: not at all, over plain TCP.
+    /// The TLS settings for peer authentication. `None` means unauthenticated plain TCP.
     pub tls: Option<PeerTls>,
-    /// How long members wait for each other.
+    /// The heartbeat interval and election timeout.
     pub timing: Timing,
     /// Entries between snapshots (etcd's `--snapshot-count`).
     pub snapshot_count: u64,
-    /// Who is told how long the disk took.
+    /// The observers for disk latency and peer traffic.
     pub observers: Observers,
 }
 
-/// Told how long something took.
+/// A callback that receives the duration of an operation.
 pub type Observer = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// Who is told how long writes to the disk took, and what passes on the network; nobody by default.
+/// Observers for disk write latency and peer traffic. None are set by default.
 #[derive(Clone, Default)]
 pub struct Observers {
-    /// Each fdatasync of the log.
+    /// Observes each fdatasync of the log.
     pub wal_sync: Option<Observer>,
-    /// Each batch of the checkpoint, until it is durable.
+    /// Observes the time until each checkpoint batch is durable.
     pub checkpoint: Option<Observer>,
-    /// Each snapshot file, from taking the state to the verified file.
+    /// Observes each snapshot, from capturing the state to verifying the file.
     pub snapshot: Option<Observer>,
-    /// What passes between this member and its peers.
+    /// Observes the traffic between this member and its peers.
     pub traffic: Option<Arc<dyn Traffic>>,
 }
 
-/// Tells an observer, if there is one, how long `work` took.
+/// Runs `work` and reports its duration to the observer, if any.
 pub(crate) fn observed<T>(observer: Option<&Observer>, work: impl FnOnce() -> T) -> T {
     let started = Instant::now();
     let result = work();
@@ -109,14 +111,14 @@ impl RaftOptions {
     /// etcd 3.6's default of `--snapshot-count`.
     pub const SNAPSHOT_COUNT: u64 = 10_000;
 
-    /// What openraft is configured with.
+    /// Builds the openraft configuration.
     pub(crate) fn raft_config(&self) -> Result<Config, ConfigError> {
         let Timing { heartbeat_ms, election_ms } = self.timing;
         Config {
             cluster_name: format!("{:x}", self.cluster),
             heartbeat_interval: heartbeat_ms,
-            // A follower waits for the leader's lease, which is the maximum, and then for a random
-            // time between the two.
+            // A follower waits for the leader lease, which equals the maximum, and then for a
+            // random time between the minimum and the maximum.
             election_timeout_min: election_ms * 3 / 10,
             election_timeout_max: election_ms * 6 / 10,
             install_snapshot_timeout: 10 * 60 * 1000,
@@ -135,57 +137,57 @@ impl RaftOptions {
     }
 }
 
-/// Why a member does not start.
+/// A failure to start a member.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The times make no sense together.
-    #[error("heartbeat interval and election time-out do not fit together: {0}")]
+    /// The timing options are inconsistent.
+    #[error("heartbeat interval and election timeout are incompatible: {0}")]
     Timing(String),
-    /// A peer URL is not one.
+    /// A peer URL is invalid.
     #[error("peer URL {0:?} is not https://host:port or http://host:port")]
     PeerUrl(String),
     /// A directory or file could not be used.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The affected path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// An address could not be listened on.
+    /// Binding a peer address failed.
     #[error("cannot listen for peers on {address}: {source}")]
     Listen {
-        /// Which.
+        /// The listen address.
         address: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The log could not be opened.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// A peer says that another cluster took the place of this one.
+    /// A peer reports that another cluster has replaced this one.
     #[error(
-        "cluster {by:x} took the place of this member's cluster: it was restored from a snapshot or \
-         reset while this member was away"
+        "cluster {by:x} replaced this member's cluster: it was restored from a snapshot \
+             or reset while this member was offline"
     )]
     Superseded {
-        /// Which.
+        /// The ID of the new cluster.
         by: ClusterId,
     },
-    /// Log, snapshot or state do not fit together, or cannot be read.
+    /// The log, snapshot and state are inconsistent or unreadable.
     #[error("the data of this member cannot be used: {0}; replace this member")]
     Data(String),
 }
 
 impl StartError {
-    /// For `map_err` on what is done with a file.
+    /// Returns a `map_err` adapter that adds the path to an I/O error.
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
     }
 }
 
-/// The `host:port` of peer URLs.
+/// Extracts `host:port` from each peer URL.
 pub(crate) fn peer_addresses(urls: &[String]) -> Result<Vec<String>, StartError> {
     urls.iter()
         .map(|url| {

@@ -1,22 +1,22 @@
-//! Whether the leader is still there: when a follower last heard of it, and when a quorum last
-//! answered a leader.
+//! Tracks leader liveness: when a follower last heard from the leader, or when a quorum last
+//! responded to the leader.
 //!
-//! openraft goes on naming a leader until there is another one. etcd does not: a follower forgets a
-//! leader that is silent, and a leader steps down that no quorum answers (`CheckQuorum`), both
-//! between one and two election time-outs later. Clients and health checks depend on it.
+//! openraft reports a leader until another one is elected. In etcd, a follower forgets a silent
+//! leader and a leader without a quorum steps down (`CheckQuorum`), both after one to two election
+//! timeouts. Clients and health checks depend on that behaviour.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Duration, Instant};
 
-/// The last word of a leader.
+/// The term and time of a contact with a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Heard {
     term: u64,
     at: Instant,
 }
 
-/// Remembers the last word of the newest leader.
+/// Records the last contact with the newest leader.
 pub(crate) struct Contact {
     last: Mutex<Option<Heard>>,
     patience: Duration,
@@ -24,12 +24,12 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    /// A leader that is silent for longer than `patience` is gone.
+    /// Creates a tracker that considers a leader lost after `patience` without contact.
     pub(crate) fn new(patience: Duration) -> Self {
         Self { last: Mutex::new(None), patience, back: Notify::new() }
     }
 
-    /// The leader of `term`, of which there is only one, was there at this time.
+    /// Records that the leader of `term` was alive at the given time.
     pub(crate) fn heard(&self, term: u64, at: Instant) {
         let heard = Heard { term, at };
         let before = {
@@ -44,14 +44,15 @@ impl Contact {
         }
     }
 
-    /// This member leads in `term`: a quorum that elected it has answered it just now.
+    /// Records that this member is the leader in `term`. Its election counts as contact with a
+    /// quorum.
     pub(crate) fn begins(&self, term: u64) {
         if self.last.lock().is_none_or(|last| last.term < term) {
             self.heard(term, Instant::now());
         }
     }
 
-    /// Whether the leader of `term`, or one of a later term, was there lately.
+    /// Returns whether there was recent contact with the leader of `term` or of a later term.
     pub(crate) fn is_fresh(&self, term: u64) -> bool {
         self.last.lock().is_some_and(|last| last.term >= term && !self.is_over(last))
     }
@@ -60,8 +61,8 @@ impl Contact {
         heard.at.elapsed() >= self.patience
     }
 
-    /// Waits until the leader has been silent for too long, if that has not happened yet, or until
-    /// one is heard of again.
+    /// Waits until the current contact expires, unless it already has, or until contact with a
+    /// leader resumes.
     pub(crate) async fn changes(&self) {
         let last = *self.last.lock();
         let over = async {
@@ -96,11 +97,11 @@ mod tests {
         contact.heard(3, long_ago());
         assert!(!contact.is_fresh(3));
         contact.begins(3);
-        assert!(!contact.is_fresh(3), "it has led in this term for long");
+        assert!(!contact.is_fresh(3), "leadership in this term is not new");
         contact.heard(3, Instant::now());
         assert!(contact.is_fresh(3) && contact.is_fresh(2) && !contact.is_fresh(4));
         contact.heard(3, long_ago());
-        assert!(contact.is_fresh(3), "an old word says nothing of today");
+        assert!(contact.is_fresh(3), "an older contact does not replace a newer one");
     }
 
     #[test]
@@ -115,7 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn both_ends_of_a_silence_are_told() {
-        // Long enough for a slow machine to begin to wait: an end that is over is not told any more.
+        // Long enough for a slow machine to start waiting: an expiry in the past is not signalled.
         let contact = Contact::new(Duration::from_secs(2));
         contact.heard(1, Instant::now());
         contact.changes().await;

@@ -1,7 +1,7 @@
-//! A log entry as bytes: in the log's file and between members.
+//! The binary encoding of log entries, used on disk and between members.
 //!
-//! Term (u64, little endian), a tag, and the payload: nothing for a blank entry, the encoded
-//! command, or a membership in postcard. The index stands outside.
+//! An entry consists of the term (u64, little endian), a tag and the payload: empty for a blank
+//! entry, the encoded command, or a membership in postcard format. The index is stored separately.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -12,14 +12,14 @@ const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Bytes that are not a log entry.
+/// A failure to encode or decode a log entry.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EntryError {
-    #[error("a log entry ends too early")]
+    #[error("truncated log entry")]
     Short,
     #[error("log entry tag {0} is not known to this release")]
     Tag(u8),
-    #[error("a membership in the log is not readable: {0}")]
+    #[error("cannot decode a membership in the log: {0}")]
     Membership(#[from] postcard::Error),
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn decode(index: u64, mut bytes: Bytes) -> Result<Entry, EntryError> 
     Ok(Entry { log_id: log_id(term, index), payload })
 }
 
-/// The log id of a term and an index.
+/// Builds a log ID from a term and an index.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId { leader_id: LeaderTerm { term }, index }
 }

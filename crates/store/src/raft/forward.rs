@@ -1,7 +1,7 @@
-//! Requests that only the leader can answer: asked here, or sent on to where the leader is.
+//! Handles leader-only requests, either locally or by forwarding them to the leader.
 //!
-//! A request is sent again only while it is certain that it was not made: it never left, or the
-//! other side was not the leader.
+//! A request is retried only if it certainly had no effect: it was never sent, or the recipient was
+//! not the leader.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 /// Pause before a request is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// What a member asks the leader, beside proposals.
+/// A request to the leader, other than a proposal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
     ReadIndex,
@@ -33,15 +33,15 @@ pub(crate) enum Call {
     MemberUpdate { id: MemberId, peer_urls: Vec<String> },
 }
 
-/// What a request is told that found no leader (etcd `server/etcdserver/v3_server.go`, `waitLeader`,
-/// and `server.go`, `mayAddMember`).
+/// The behaviour of a request when there is no leader (etcd `server/etcdserver/v3_server.go`,
+/// `waitLeader`, and `server.go`, `mayAddMember`).
 #[derive(Clone, Copy)]
 enum Leaderless {
-    /// It waits as long as it may, and its time is over.
+    /// Waits for the request timeout, then fails with a timeout.
     Timeout,
-    /// It waits as long as it may, and is told why it waited.
+    /// Waits for the request timeout, then fails with "no leader".
     NoLeader,
-    /// It waits for an election time-out only: the cluster is not well enough for it.
+    /// Waits for one election timeout, then fails with "unhealthy cluster".
     Unhealthy,
 }
 
@@ -69,7 +69,7 @@ impl Call {
     }
 }
 
-/// What the leader answers.
+/// The leader's response to a `Call`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Told {
     Index(u64),
@@ -86,12 +86,12 @@ impl Shared {
         self.until_made(Leaderless::Timeout, |leader| self.propose_at(leader, bytes.clone())).await
     }
 
-    /// Has the leader answer `call`.
+    /// Sends `call` to the leader and returns the response.
     pub(crate) async fn ask(&self, call: Call) -> Result<Told, ConsensusError> {
         self.until_made(call.leaderless(), |leader| self.call_at(leader, call.clone())).await
     }
 
-    /// Repeats `attempt` while it answers that nothing was done, until the request's time is over.
+    /// Retries `attempt` until the request times out, as long as it reports that it had no effect.
     async fn until_made<T, F: Future<Output = Result<T, ConsensusError>>>(
         &self,
         leaderless: Leaderless,
@@ -139,7 +139,7 @@ impl Shared {
 
     async fn propose_at(&self, leader: MemberId, bytes: Bytes) -> Result<Applied, ConsensusError> {
         if leader == self.id {
-            // Answered when it is applied.
+            // Returns once the entry is applied.
             let (index, term, outcome) = self.propose_here(bytes).await?;
             return Ok(Applied { index, term, outcome });
         }
@@ -150,7 +150,8 @@ impl Shared {
         Ok(Applied { index, term, outcome })
     }
 
-    /// Proposes on this member if it still leads in `term`, and waits until it is applied.
+    /// Proposes locally if this member is still the leader in `term`, and waits until the entry is
+    /// applied.
     pub(crate) async fn propose_in_term(
         &self,
         bytes: Bytes,
@@ -176,8 +177,8 @@ impl Shared {
         told
     }
 
-    /// Sends a frame to a member and reads the answer. [`ConsensusError::NotLeader`] when it never
-    /// left, so that it may be tried again.
+    /// Sends a frame to a member and reads the response. Returns [`ConsensusError::NotLeader`] if
+    /// the frame was never sent, so that the caller can retry.
     async fn send<T: serde::de::DeserializeOwned>(
         &self,
         to: MemberId,
@@ -193,13 +194,13 @@ impl Shared {
         wire::body_of(&body).map_err(|_| ConsensusError::ConnectionLost)
     }
 
-    /// A proposal that came from another member.
+    /// Handles a proposal forwarded by another member.
     pub(crate) async fn serve_propose(&self, bytes: Bytes) -> Committed {
         let _permit = self.admit()?;
         self.propose_here(bytes).await
     }
 
-    /// A question that came from another member, or from this one, which leads.
+    /// Handles a leader-only request from this or another member.
     pub(crate) async fn serve_call(&self, call: Call) -> Result<Told, ConsensusError> {
         if !self.status.borrow().is_leader() {
             return Err(ConsensusError::NotLeader);

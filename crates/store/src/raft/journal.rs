@@ -1,4 +1,5 @@
-//! What the log store needs of the disk. `store::wal` is the one in use; tests break things here.
+//! The disk interface of the log store. `store::wal` implements it in production; tests inject
+//! faults here.
 
 use std::io;
 use std::ops::Range;
@@ -8,17 +9,17 @@ use bytes::Bytes;
 use crate::store::wal::Wal;
 pub(crate) use crate::store::wal::{Done, Recovered};
 
-/// A durable sequence of entries numbered from 0, and a vote. Writes take effect in the order of
-/// the calls, all of which return at once; what was handed over can be read at once. After a failed
-/// write every further call fails.
+/// A durable sequence of entries numbered from 0, and a vote. Write calls return immediately and
+/// take effect in call order; submitted data is readable immediately. After a failed write, all
+/// further calls fail.
 pub(crate) trait Journal: Send + Sync + 'static {
-    /// Appends entries; the first follows the last one there.
+    /// Appends entries. The first must directly follow the last stored entry.
     fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) -> io::Result<()>;
 
     /// Replaces the vote.
     fn save_vote(&self, vote: Bytes, done: Done) -> io::Result<()>;
 
-    /// Notes how far the log is committed, without making that durable.
+    /// Records the commit position without syncing it.
     fn save_committed(&self, committed: Bytes) -> io::Result<()>;
 
     /// Drops the entries after `last`, or all of them.
@@ -28,16 +29,16 @@ pub(crate) trait Journal: Send + Sync + 'static {
     /// after a purge beyond the end is `index + 1`.
     fn purge_upto(&self, index: u64, marker: Bytes) -> io::Result<()>;
 
-    /// Entries from the beginning of `range`: at least one, and then as many as fit into
-    /// `bytes_max`. Blocks on the disk.
+    /// Reads entries from the start of `range`: at least one, and then as many as fit into
+    /// `bytes_max`. Blocks on disk I/O.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>>;
 
-    /// Why only little more can be written, if so: the disk is (nearly) full.
+    /// Returns the reason why space is low, if the disk is full or nearly full.
     fn low_space(&self) -> Option<String> {
         None
     }
 
-    /// About how many bytes the entries that are held have.
+    /// Returns the approximate size of the stored entries in bytes.
     fn entry_bytes(&self) -> u64;
 
     /// Makes everything durable and stops. Blocks on the disk.

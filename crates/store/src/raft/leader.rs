@@ -1,6 +1,6 @@
-//! How a cluster that starts gets its leader at once; and what only the leader does, again and again:
-//! keeps member records in step with the membership, promotes learners that have caught up, removes
-//! those that never come, ends leases.
+//! The initial election at startup, and the leader's periodic tasks: reconciling member records
+//! with the membership, promoting learners that have caught up, removing stalled learners and
+//! expiring leases.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,33 +13,34 @@ use super::shared::Shared;
 use super::status::fresh;
 use crate::store::types::{Command, MemberId, MemberRecord};
 
-/// Between two looks at learners and records.
+/// The interval between checks of learners and member records.
 const TICK: Duration = Duration::from_millis(250);
 
-/// A learner that is to vote and makes no progress for so long is removed (K3s `pkg/etcd/etcd.go`,
-/// `learnerMaxStallTime`).
+/// A learner awaiting promotion is removed if it makes no progress for this long (K3s
+/// `pkg/etcd/etcd.go`, `learnerMaxStallTime`).
 const STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// How far a learner was when it last got further, and when that was.
+/// Each learner's matched index and the time at which it last advanced.
 type Progress = HashMap<MemberId, (u64, Instant)>;
 
-/// Stands for election soon after the start, if there is no leader: a cluster that starts anew need not
-/// wait for the time of the one it had. Where a leader is, the others refuse and nothing changes.
+/// Starts an election soon after startup if there is no leader, so that a restarted cluster need
+/// not wait for its previous leader to time out. If a leader exists, the other members refuse and
+/// nothing changes.
 pub(crate) async fn stand(shared: Arc<Shared>) {
     if fresh(&shared).voters != [shared.id] {
-        // By chance, lest all stand at the same moment.
+        // Add jitter, so that members do not all campaign at the same moment.
         let heartbeat = Duration::from_millis(shared.timing.heartbeat_ms);
         tokio::time::sleep(heartbeat.mul_f64(rand::random_range(0.0..2.0))).await;
     }
     let status = fresh(&shared);
     let takes_part = !status.removed && status.superseded.is_none() && !shared.is_closing();
     if takes_part && status.leader.is_none() {
-        // It fails when consensus has stopped, which others tell.
+        // This fails only if consensus has stopped, which is reported elsewhere.
         let _ = shared.raft.trigger().elect(true).await;
     }
 }
 
-/// Runs as long as the member; does something while it leads.
+/// Runs for the lifetime of the member and performs housekeeping while it is the leader.
 pub(crate) async fn lead(shared: Arc<Shared>) {
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -59,11 +60,11 @@ pub(crate) async fn lead(shared: Arc<Shared>) {
             continue;
         }
         if had_joiner {
-            // A server that joins waits for its vote.
+            // Poll faster: a joining server is waiting for its promotion.
             tick.reset_after(TICK / 10);
         }
         if let Err(error) = tend(&shared, &status, &mut progress).await {
-            tracing::debug!(%error, "the leader's housekeeping has to wait");
+            tracing::debug!(%error, "leader housekeeping postponed");
         }
     }
 }
@@ -73,7 +74,7 @@ async fn tend(
     status: &RaftStatus,
     progress: &mut Progress,
 ) -> Result<(), ConsensusError> {
-    // A change that is under way does both records and membership: wait for its end.
+    // A change in progress updates both the records and the membership, so wait until it ends.
     if let Ok(changing) = shared.changing.try_lock() {
         shared.finish_change().await?;
         reconcile(shared, status).await?;
@@ -101,16 +102,16 @@ async fn tend(
     Ok(())
 }
 
-/// Brings the member records in step with the membership, which is the truth. They differ when a
-/// leader died between the two halves of a change.
+/// Updates the member records to match the membership, which is authoritative. They differ if a
+/// leader died between the two steps of a change.
 async fn reconcile(shared: &Shared, status: &RaftStatus) -> Result<(), ConsensusError> {
-    // Only what is applied can be compared.
+    // The comparison is valid only when all committed entries are applied.
     if status.applied_index < status.committed_index {
         return Ok(());
     }
     let roster = shared.links.context.roster.load_full();
     for (id, node) in &roster.nodes {
-        // This member tells of itself, see `publish`.
+        // This member publishes its own record, see `publish`.
         if *id != shared.id && shared.state.member(*id).is_none() {
             let scheme = if shared.links.context.tls.is_some() { "https" } else { "http" };
             let peer_urls = node.addresses.iter().map(|at| format!("{scheme}://{at}")).collect();
@@ -131,8 +132,8 @@ async fn reconcile(shared: &Shared, status: &RaftStatus) -> Result<(), Consensus
     Ok(())
 }
 
-/// Tells the cluster this member's name and URLs whenever it has them otherwise: a leader that
-/// completes the records may have been slower than this member, and take them back.
+/// Publishes this member's name and URLs whenever the cluster's record differs. This must repeat,
+/// because a leader that fills in missing records can overwrite them later.
 pub(crate) async fn publish(shared: Arc<Shared>) {
     let mut status = shared.status.subscribe();
     loop {
@@ -157,7 +158,7 @@ async fn publish_once(shared: &Shared) -> Result<(), ConsensusError> {
     shared.read_barrier().await?;
     let known = shared.state.member(shared.id).unwrap_or_default();
     let own = &shared.member;
-    // The peer URLs are the cluster's to change: by a change of membership.
+    // Peer URLs change only through a membership change.
     let wanted = MemberRecord {
         id: own.id,
         name: own.name.clone(),

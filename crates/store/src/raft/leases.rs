@@ -1,8 +1,8 @@
-//! Leases on the leader: time runs only here. What is granted and revoked comes from the state
-//! machine; what expires is proposed to be revoked.
+//! Lease expiry, which runs only on the leader. Grants and revocations come from the state machine,
+//! and a revocation is proposed for each expired lease.
 //!
-//! A revocation is proposed in the term in which the clock was started: a leader that lost its
-//! place and got it back meanwhile must not end a lease by its old clock.
+//! A revocation is proposed in the term in which the clock was started, so that a leader that lost
+//! and regained leadership does not expire a lease based on its old clock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,18 +18,18 @@ use crate::store::codec;
 use crate::store::lease::{LeaseClock, Renewal};
 use crate::store::types::{Command, LeaseId};
 
-/// Between two looks at the clock (etcd `server/lease/lessor.go`, `revokeExpiredLeases`).
+/// The interval between expiry checks (etcd `server/lease/lessor.go`, `revokeExpiredLeases`).
 const TICK: Duration = Duration::from_millis(500);
-/// Most leases revoked in one tick (`leaseRevokeRate` of 1000 a second).
+/// The maximum number of leases revoked per tick (`leaseRevokeRate` of 1000 per second).
 const REVOKES_MAX: usize = 500;
-/// Revocations on their way at the same time (`maxPendingRevokes`).
+/// The maximum number of concurrent revocations (`maxPendingRevokes`).
 const REVOKES_AT_ONCE: usize = 16;
 
 /// The clock, and the term in which it was started.
 #[derive(Default)]
 pub(crate) struct LeaseKeeper(Mutex<(LeaseClock, u64)>);
 
-/// What a command does to a lease, once it is applied.
+/// The effect of an applied command on leases.
 pub(crate) enum LeaseChange {
     Granted(LeaseId, i64),
     Revoked(LeaseId),
@@ -49,7 +49,7 @@ impl LeaseChange {
 }
 
 impl LeaseKeeper {
-    /// Takes in what was applied.
+    /// Updates the clock with applied lease changes.
     pub(crate) fn note(&self, changes: impl Iterator<Item = (usize, LeaseChange)>) {
         let mut changes = changes.peekable();
         if changes.peek().is_none() {
@@ -104,11 +104,12 @@ impl Shared {
         }
     }
 
-    /// Starts the clock once all that earlier leaders committed is applied.
+    /// Starts the clock once all entries committed by earlier leaders are applied.
     async fn start_clock(&self, term: u64) -> Result<(), ConsensusError> {
         let index = self.read_index().await?;
         self.applied_upto(index).await?;
-        // The lock is held while the leases are read, so that none that is applied now is missed.
+        // Hold the lock while reading the leases, so that a concurrently applied grant is not
+        // missed.
         let mut clock = self.leases.0.lock();
         let leases = self.state.lease_times();
         clock.0.promote(leases, Instant::now(), self.timing.election());
@@ -134,15 +135,15 @@ impl Shared {
                 match timeout(self.timing.request_timeout(), proposal).await {
                     Ok(Ok(())) if is_end => self.state.note_expiry(),
                     Ok(Ok(())) => {}
-                    Ok(Err(error)) => tracing::debug!(%error, "a lease is ended later"),
-                    Err(_) => tracing::debug!("a lease is ended later: no quorum"),
+                    Ok(Err(error)) => tracing::debug!(%error, "lease revocation postponed"),
+                    Err(_) => tracing::debug!("lease revocation postponed: no quorum"),
                 }
             });
         proposed.await;
     }
 
-    /// Errs unless this member led a moment ago, as a quorum saw it: answers about leases must not
-    /// come from a leader that was replaced while it slept.
+    /// Fails unless a quorum recently confirmed this member as leader. A leader that was replaced
+    /// while suspended must not serve lease requests.
     async fn ensure_leader(&self) -> Result<(), ConsensusError> {
         if self.leads_alone() {
             return Ok(());
@@ -172,7 +173,7 @@ impl Shared {
                 }
                 Renewal::NotFound => return Ok(0),
                 Renewal::NotLeader => return Err(ConsensusError::NotLeader),
-                // It is about to be revoked: the answer has to wait for that.
+                // The lease is about to be revoked, and the response must wait for that.
                 Renewal::Expired => {
                     if applied.changed().await.is_err() {
                         return Err(ConsensusError::Stopped);
@@ -182,7 +183,7 @@ impl Shared {
         }
     }
 
-    /// How long a lease has left, on the leader.
+    /// Returns the remaining TTL of a lease. Runs on the leader.
     pub(crate) async fn lease_view_here(
         &self,
         id: LeaseId,
@@ -205,7 +206,7 @@ impl Shared {
 }
 
 impl LeaseKeeper {
-    /// Puts leases into the order in which they end, if this member leads.
+    /// Sorts leases by expiry time, if this member is the leader.
     pub(crate) fn sort(&self, leases: &mut [LeaseId]) {
         self.0.lock().0.sort_by_end(leases);
     }

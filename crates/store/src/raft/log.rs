@@ -1,7 +1,8 @@
-//! openraft's log over a [`Journal`]: entries are encoded, and the newest are kept in memory.
+//! Implements openraft's log storage on a [`Journal`], encoding entries and caching the newest in
+//! memory.
 //!
-//! `append` hands entries to the journal and returns; the journal's flush thread calls back in
-//! order. Knows nothing of what commands mean.
+//! `append` submits entries to the journal and returns; the journal's flush thread runs the
+//! callbacks in order. Commands are opaque to this module.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -18,11 +19,12 @@ use super::entry;
 use super::journal::{Done, Journal, Recovered};
 use super::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
-/// Newest entries kept in memory, in bytes: what followers that keep up and the state machine read.
+/// The size in bytes of the cache of newest entries, which serves up-to-date followers and the
+/// state machine.
 const TAIL_BYTES_MAX: usize = 1024 * 1024;
-/// Most bytes in one append request, unless a single entry is larger.
+/// The maximum size of an append request in bytes, unless a single entry is larger.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
-/// Memory an entry takes beside its payload.
+/// The memory used by an entry in addition to its payload.
 const ENTRY_OVERHEAD: usize = 96;
 
 /// The log of one member. Clones share it.
@@ -32,7 +34,7 @@ pub(crate) struct LogStore {
     known: Arc<Mutex<Known>>,
 }
 
-/// What is known without asking the disk.
+/// The log state that is cached in memory.
 #[derive(Default)]
 struct Known {
     vote: Option<Vote>,
@@ -50,7 +52,7 @@ struct Tail {
 }
 
 impl LogStore {
-    /// The log that a journal holds.
+    /// Opens the log stored in a journal.
     pub(crate) fn open(journal: Arc<dyn Journal>, recovered: &Recovered) -> io::Result<Self> {
         let vote = recovered.vote.as_ref().map(|bytes| from_bytes(bytes)).transpose()?;
         let committed = recovered.committed.as_ref().map(|bytes| from_bytes(bytes)).transpose()?;
@@ -60,18 +62,19 @@ impl LogStore {
             let entries = read_from(&*journal, index..index + 1, usize::MAX)?;
             last = entries.last().map(|entry| entry.log_id).max(purged);
         }
-        // A mark beyond the entries is of no use: it may be of entries that others have.
+        // Ignore a commit marker beyond the last entry: it may refer to entries that only other
+        // members have.
         let committed = committed.filter(|committed| Some(*committed) <= last);
         let known = Known { vote, committed, purged, last, tail: Tail::default() };
         Ok(Self { journal, known: Arc::new(Mutex::new(known)) })
     }
 
-    /// Why only little more can be written, if so.
+    /// Returns the reason why disk space is low, if it is.
     pub(crate) fn low_space(&self) -> Option<String> {
         self.journal.low_space()
     }
 
-    /// About how many bytes the entries that are held have.
+    /// Returns the approximate size of the stored entries in bytes.
     pub(crate) fn entry_bytes(&self) -> u64 {
         self.journal.entry_bytes()
     }
@@ -110,7 +113,7 @@ fn read_from(journal: &dyn Journal, range: Range<u64>, bytes_max: usize) -> io::
         let step = bytes_left.min(TAIL_BYTES_MAX);
         for (index, bytes) in journal.read(next..range.end, step)? {
             if index != next {
-                let why = format!("log entry {next} is missing, {index} came instead");
+                let why = format!("log entry {next} is missing: found entry {index} instead");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
             bytes_left = bytes_left.saturating_sub(bytes.len());
@@ -125,7 +128,7 @@ fn read_from(journal: &dyn Journal, range: Range<u64>, bytes_max: usize) -> io::
 }
 
 impl Tail {
-    /// The entries of `range`, if all of them are here.
+    /// Returns the entries of `range` if all of them are cached.
     fn get(&self, range: &Range<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.log_id.index;
         let skip = usize::try_from(range.start.checked_sub(first)?).ok()?;
@@ -179,17 +182,17 @@ fn size(entry: &Entry) -> usize {
     payload + ENTRY_OVERHEAD
 }
 
-/// A vote as it stands in the log's file.
+/// Encodes a vote for the log file.
 pub(crate) fn vote_bytes(vote: &Vote) -> io::Result<Bytes> {
     to_bytes(vote)
 }
 
-/// The vote that [`vote_bytes`] wrote.
+/// Decodes a vote encoded by [`vote_bytes`].
 pub(crate) fn vote_of(bytes: &[u8]) -> io::Result<Vote> {
     from_bytes(bytes)
 }
 
-/// The last entry that a purge dropped, as it stands in the log's file.
+/// Decodes the ID of the last purged entry from the log file.
 pub(crate) fn purged_of(bytes: &[u8]) -> io::Result<LogId> {
     from_bytes(bytes)
 }
@@ -202,7 +205,7 @@ fn from_bytes<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// A callback, and what it will say.
+/// Creates a completion callback and a receiver for its result.
 fn notice() -> (Done, oneshot::Receiver<io::Result<()>>) {
     let (done, durable) = oneshot::channel();
     let done = Box::new(move |result| {
@@ -283,7 +286,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             known.last = Some(item.log_id);
             known.tail.push(item);
         }
-        // Under the lock: nobody may see an entry that the journal does not have yet.
+        // Hold the lock, so that no reader sees an entry that the journal does not have yet.
         self.journal.append(encoded, Box::new(move |result| callback.io_completed(result)))
     }
 

@@ -1,7 +1,7 @@
-//! openraft's state machine over [`State`]: applies what is committed, in order.
+//! Implements openraft's state machine on [`State`], applying committed entries in order.
 //!
-//! Beside the state stand the membership and everybody who was ever removed, as opaque bytes that
-//! the state carries in its snapshots.
+//! The membership and the IDs of all removed members are stored with the state as opaque bytes, and
+//! are included in its snapshots.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,35 +25,35 @@ use crate::store::codec;
 use crate::store::state::State;
 use crate::store::types::{Command, MemberId};
 
-/// Most commands applied before their proposers are answered.
+/// The maximum number of commands applied before responses are sent to their proposers.
 const BATCH_MAX: usize = 256;
 
-/// A state of up to so many bytes is written into a snapshot whenever openraft asks for one.
+/// A state up to this size in bytes is snapshotted whenever openraft requests it.
 const SMALL_STATE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What Raft keeps beside the state.
+/// The Raft metadata stored with the state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Beside {
     /// The last applied membership.
     pub(crate) membership: StoredMembership,
-    /// All members that ever were removed.
+    /// All members that were ever removed.
     pub(crate) removed: BTreeSet<MemberId>,
 }
 
 impl Beside {
-    /// What the state carries; nothing before the first entry.
+    /// Reads the metadata from `state`. Returns `None` before the first entry is applied.
     pub(crate) fn of(state: &State) -> io::Result<Option<Self>> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let read = |bytes: Bytes| postcard::from_bytes(&bytes).map_err(invalid);
         state.membership().map(read).transpose()
     }
 
-    /// As the state carries it.
+    /// Encodes the metadata for storage in the state.
     pub(crate) fn encode(&self) -> io::Result<Bytes> {
         Ok(postcard::to_stdvec(self).map_err(io::Error::other)?.into())
     }
 
-    /// Takes in a new membership.
+    /// Applies a new membership and records the members that it removes.
     pub(crate) fn change(&mut self, log_id: LogId, membership: Membership) {
         let stays = |id: &MemberId| membership.get_node(id).is_some();
         let before = self.membership.membership().nodes();
@@ -63,15 +63,15 @@ impl Beside {
     }
 }
 
-/// What a state machine works with.
+/// The dependencies of the state machine.
 pub(crate) struct Parts {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) log: LogStore,
-    /// Told what is applied.
+    /// Receives the applied index.
     pub(crate) applied: Applying,
-    /// Told what happens to leases.
+    /// Receives lease changes.
     pub(crate) leases: Arc<LeaseKeeper>,
 }
 
@@ -86,19 +86,19 @@ pub(crate) struct Machine {
 struct Batch {
     commands: Vec<(u64, u64, Command)>,
     responders: Vec<Option<ApplyResponder<TypeConfig>>>,
-    /// What they do to leases, by position.
+    /// The lease changes, each with the position of its command.
     leases: Vec<(usize, LeaseChange)>,
 }
 
 impl Machine {
-    /// A state machine over what the state holds.
+    /// Creates a state machine from the current state.
     pub(crate) fn new(parts: Parts) -> io::Result<Self> {
         let mut machine = Self { parts, beside: None };
         machine.reload()?;
         Ok(machine)
     }
 
-    /// Reads from the state what stands beside it.
+    /// Reloads the Raft metadata from the state.
     fn reload(&mut self) -> io::Result<()> {
         self.beside = Beside::of(&self.parts.state)?;
         self.announce();
@@ -106,7 +106,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Tells the network who was removed.
+    /// Notifies the network layer of removed members.
     fn announce(&self) {
         let Some(beside) = &self.beside else { return };
         note_removed(&self.parts.context.roster, &beside.removed);
@@ -115,9 +115,10 @@ impl Machine {
         }
     }
 
-    /// Whether it is worth to write a snapshot now. openraft asks after each so many entries; but a
-    /// snapshot is the whole state, so that one of a large state has to wait until half as much has
-    /// come in as it will write. Without this, filling a store would cost the square of its size.
+    /// Returns whether a snapshot is worthwhile now. openraft requests one after a fixed number of
+    /// entries, but a snapshot contains the full state, so a large state waits until the log has
+    /// grown to half its size. Otherwise the cost of filling a store would be quadratic in its
+    /// size.
     fn wants_snapshot(&self) -> bool {
         let state = self.parts.state.size_bytes().total;
         state <= SMALL_STATE_BYTES
@@ -131,7 +132,7 @@ impl Machine {
             return;
         }
         let outcomes = self.parts.state.apply_batch(batch.commands.drain(..));
-        // Before anybody is answered: who was granted a lease may renew it at once.
+        // Update the clock before responding, because a client may renew a new lease immediately.
         let done = |at: &usize| outcomes.get(*at).is_some_and(Result::is_ok);
         self.parts.leases.note(batch.leases.drain(..).filter(|(at, _)| done(at)));
         for (outcome, responder) in outcomes.into_iter().zip(batch.responders.drain(..)) {
@@ -183,7 +184,8 @@ fn unreadable(index: u64, error: codec::CodecError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The last applied entry of a state. The first entry of a log, at index 0, is a membership.
+/// Returns the ID of the last entry applied to `state`. The first log entry, at index 0, is a
+/// membership.
 pub(crate) fn applied_of(state: &State, beside: Option<&Beside>) -> Option<LogId> {
     let (index, term) = state.applied();
     beside.map(|_| log_id(term, index))

@@ -1,7 +1,6 @@
-//! Changes of membership, on the leader. The rules are etcd's
-//! (`server/etcdserver/server.go`, `AddMember`, `PromoteMember`, `RemoveMember`), with one
-//! difference: a member that is to vote joins as a learner first, so that adding a dead one costs
-//! no quorum.
+//! Membership changes on the leader. The rules are etcd's (`server/etcdserver/server.go`,
+//! `AddMember`, `PromoteMember`, `RemoveMember`), with one difference: a new voter joins as a
+//! learner first, so adding a dead member cannot break the quorum.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +20,14 @@ use super::types::MemberNode;
 use crate::cluster::quorum::quorum;
 use crate::store::types::{Command, MemberId, MemberRecord};
 
-/// Pause before a change is tried again while another one is under way.
+/// The delay before a change is retried while another one is in progress.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A learner is in sync when it has this share of the leader's log (etcd's `readyPercent`).
+/// A learner is in sync when it has this percentage of the leader's log (etcd's `readyPercent`).
 const READY_PERCENT: u64 = 90;
 
-/// Whether those of the voters that are up are a quorum also with one more that never comes; one alone
-/// must be able to grow (etcd `server/etcdserver/util.go`,
+/// Returns whether the reachable voters still form a quorum if one more voter is added and never
+/// starts. A single-member cluster can always grow (etcd `server/etcdserver/util.go`,
 /// `isConnectedToQuorumAfterAddingNewMemberSince`).
 fn bears_one_more(up: usize, voters: usize) -> bool {
     voters == 1 || up > voters.div_ceil(2)
@@ -37,7 +36,7 @@ fn bears_one_more(up: usize, voters: usize) -> bool {
 type Change = ChangeMembers<MemberId, MemberNode>;
 
 impl Shared {
-    /// Adds a learner, and asks for its promotion if it is to vote.
+    /// Adds a learner, and marks it for promotion if `voter` is set.
     pub(crate) async fn member_add_here(
         &self,
         member: MemberRecord,
@@ -53,7 +52,7 @@ impl Shared {
             self.check_can_add(&status)?;
         }
         let addresses = peer_addresses(&member.peer_urls).map_err(|error| {
-            tracing::warn!(%error, "a member cannot be added");
+            tracing::warn!(%error, "cannot add a member");
             ConsensusError::PeerUrlExists
         })?;
         self.finish_change().await?;
@@ -80,7 +79,8 @@ impl Shared {
         Ok(())
     }
 
-    /// One more voter must leave a quorum of those that are up (etcd's strict reconfig check).
+    /// Checks that the reachable voters still form a quorum with one more voter (etcd's strict
+    /// reconfig check).
     fn check_can_add(&self, status: &RaftStatus) -> Result<(), ConsensusError> {
         if bears_one_more(self.voters_up(status).len(), status.voters.len()) {
             Ok(())
@@ -89,7 +89,7 @@ impl Shared {
         }
     }
 
-    /// Voters that are connected: the leader itself, and those it heard of lately.
+    /// Returns the reachable voters: the leader and those that responded recently.
     fn voters_up(&self, status: &RaftStatus) -> BTreeSet<MemberId> {
         let lately = self.timing.election();
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -100,7 +100,7 @@ impl Shared {
         status.voters.iter().copied().filter(|id| *id == self.id || heard(id)).collect()
     }
 
-    /// Whether a member answered the leader lately.
+    /// Returns whether a member responded to the leader recently.
     pub(crate) fn is_up(&self, id: MemberId) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)).copied().flatten();
@@ -133,7 +133,8 @@ impl Shared {
             && self.is_up(id)
     }
 
-    /// Removes a member. A leader hands over before it is removed, and the new one does it.
+    /// Removes a member. To remove itself, the leader transfers leadership, and the new leader
+    /// performs the removal.
     pub(crate) async fn member_remove_here(&self, id: MemberId) -> Result<(), ConsensusError> {
         if id == self.id {
             self.check_can_remove(&fresh(self), id)?;
@@ -157,7 +158,7 @@ impl Shared {
         Ok(())
     }
 
-    /// What stays must have a quorum of members that are up.
+    /// Checks that a quorum of the remaining voters is reachable.
     fn check_can_remove(&self, status: &RaftStatus, id: MemberId) -> Result<(), ConsensusError> {
         let staying = status.voters.len().saturating_sub(1);
         if staying == 0 {
@@ -173,7 +174,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Changes where a member is reached.
+    /// Changes a member's peer URLs.
     pub(crate) async fn member_update_here(
         &self,
         id: MemberId,
@@ -199,8 +200,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends a change of voters whose leader died in the middle of it, between the joint membership
-    /// and the new one.
+    /// Completes a voter change whose leader died between the joint membership and the final one.
     pub(crate) async fn finish_change(&self) -> Result<(), ConsensusError> {
         let joint = {
             let metrics = self.raft.metrics();
@@ -208,13 +208,13 @@ impl Shared {
             metrics.membership_config.membership().get_joint_config().len() > 1
         };
         if joint {
-            tracing::info!("finishing a change of membership that was left half done");
+            tracing::info!("completing an interrupted membership change");
             self.change(Change::AddVoterIds(BTreeSet::new()), false).await?;
         }
         Ok(())
     }
 
-    /// Commits a change; waits for another one that is under way.
+    /// Commits a change, first waiting for any change in progress.
     async fn change(&self, change: Change, retain: bool) -> Result<(), ConsensusError> {
         let deadline = Instant::now() + self.timing.request_timeout();
         while Instant::now() < deadline {
@@ -238,7 +238,7 @@ impl Shared {
                     ChangeMembershipError::LearnerNotFound(_),
                 ) => return Err(ConsensusError::MemberNotFound),
                 error => {
-                    tracing::warn!(%error, "the membership cannot be changed");
+                    tracing::warn!(%error, "cannot change the membership");
                     return Err(ConsensusError::Unhealthy);
                 }
             }
@@ -246,8 +246,9 @@ impl Shared {
         Err(ConsensusError::Timeout)
     }
 
-    /// Hands leadership to `to`, or to a voter that answers, those first that have most of the log;
-    /// waits until it is done. Gives up when for a quarter of an election time-out no quorum of voters can be reached.
+    /// Transfers leadership to `to`, or to a reachable voter, preferring the most up-to-date, and
+    /// waits for completion. Gives up if no quorum of voters is reachable for a quarter of the
+    /// election timeout.
     pub(crate) async fn transfer(&self, to: Option<MemberId>) -> Result<(), ConsensusError> {
         let status = fresh(self);
         if !status.is_leader() {
@@ -263,8 +264,8 @@ impl Shared {
         let (hopeless, deadline) =
             (begun + self.timing.election() / 4, begun + 4 * self.timing.election());
         let mut watching = self.status.subscribe();
-        // Each has more time than the one before, so that an election on a slow machine is not
-        // disturbed for ever.
+        // Each attempt waits longer than the last, so that an election on a slow machine is not
+        // interrupted forever.
         let mut patience = self.timing.election() / 4;
         for turn in 0.. {
             if Instant::now() >= deadline {
@@ -280,7 +281,7 @@ impl Shared {
                     heir => heir?,
                 },
             };
-            tracing::info!(to, "handing leadership over");
+            tracing::info!(to, "transferring leadership");
             if self.raft.trigger().transfer_leader(to).await.is_err() {
                 return Err(ConsensusError::Stopped);
             }
@@ -293,8 +294,8 @@ impl Shared {
         Err(ConsensusError::Timeout)
     }
 
-    /// Who is to lead next: of the other voters that can be reached the one with most of the log, after
-    /// it the next, and so on; those that are slow to answer last.
+    /// Chooses the transfer target for attempt `turn`. Reachable voters are tried in order of log
+    /// progress, with slow responders last.
     async fn heir(&self, status: &RaftStatus, turn: usize) -> Result<MemberId, ConsensusError> {
         let others = status.voters.iter().copied().filter(|id| *id != self.id);
         let asked = others.map(async |id| (self.answers(id).await, id));
@@ -309,9 +310,8 @@ impl Shared {
         heir.map(|(_, id)| *id).ok_or(ConsensusError::BadTransferee)
     }
 
-    /// Whether a member answers at this moment. `None`: not in time, which says little of one on a
-    /// machine that has much to do. The leader's heartbeats cannot tell: while it hands over there are
-    /// none.
+    /// Returns whether a member responds to a ping, or `None` on timeout, which is inconclusive on
+    /// a busy machine. Heartbeats cannot be used, because the leader sends none during a transfer.
     async fn answers(&self, id: MemberId) -> Option<bool> {
         let Some(link) = self.links.to(id, Lane::Urgent) else { return Some(false) };
         let answer = tokio::time::timeout(self.timing.election() / 4, link.ping()).await;

@@ -1,13 +1,12 @@
-//! Consensus: openraft behind a small interface of our own.
+//! Consensus, implemented with openraft behind a small interface.
 //!
-//! [`api`] is all that the layers above see, [`RaftNode`] what they start. Inside, data flows like
-//! this: `forward` (a proposal or question finds the leader) → openraft → `log` over `journal`
-//! (durable), `net` (replicated) → `machine` (applied, over `store::state`) with `snapshot` and
-//! `checkpoint`.
-//! `read` makes reads linearizable, `members` changes the membership, `leader` and `leases` are
-//! what only a leader does, `contact` whether there still is one, `status` tells how it stands.
+//! The upper layers use only [`api`] and start a [`RaftNode`]. Data flows as follows: `forward`
+//! (routes a request to the leader) → openraft → `log` on `journal` (persistence), `net`
+//! (replication) → `machine` (applies to `store::state`) with `snapshot` and `checkpoint`. `read`
+//! makes reads linearizable, `members` changes the membership, `leader` and `leases` hold
+//! leader-only tasks, `contact` tracks leader liveness, and `status` reports the member's status.
 //!
-//! Knows nothing of the etcd API and of K3s.
+//! This module is independent of the etcd API and of K3s.
 
 pub mod api;
 mod applied;

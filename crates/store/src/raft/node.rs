@@ -1,4 +1,4 @@
-//! A running member: puts the parts together, and takes them apart again.
+//! Starts and stops a member, and wires its components together.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -41,33 +41,33 @@ use crate::store::state::State;
 use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 use crate::store::wal::{Wal, WalOptions};
 
-/// Between two looks at the connections to peers.
+/// The interval between maintenance passes over the peer connections.
 const TEND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The log's file keeps nothing of what it wrote: the newest entries are kept by [`LogStore`].
+/// The WAL's own cache is disabled, because [`LogStore`] caches the newest entries.
 const WAL_CACHE_BYTES: usize = 0;
 
-/// How long writing a snapshot may take before whoever waits for it is told so.
+/// The time a caller waits for a snapshot to be written.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// Peers that may wait to be taken in.
+/// The listen backlog for peer connections.
 const BACKLOG: u32 = 1024;
 
-/// The consensus of one member. Dropping it stops the member at once, as a crash would; see
-/// [`Consensus::shutdown`] for the orderly way.
+/// The Raft node of one member. Dropping it stops the member immediately, like a crash; use
+/// [`Consensus::shutdown`] for a graceful stop.
 pub struct RaftNode {
     shared: Arc<Shared>,
     addresses: Vec<SocketAddr>,
     checkpoint: CheckpointHandle,
-    /// It has tried to hand over before its stop, or need not.
+    /// Whether the leader transfer before shutdown was attempted or is unnecessary.
     resigned: AtomicBool,
     tasks: parking_lot::Mutex<Vec<AbortOnDropHandle<()>>>,
 }
 
 impl RaftNode {
-    /// Starts a member: opens its log and newest snapshot, brings `state` (which must be new) to
-    /// where it was, and begins to talk to its peers. A member that was never in a cluster waits to
-    /// be contacted; the first of a new cluster needs [`Self::initialize`].
+    /// Starts a member: opens its log and newest snapshot, restores `state` (which must be new),
+    /// and connects to its peers. A member that was never in a cluster waits to be contacted; the
+    /// first member of a new cluster must call [`Self::initialize`].
     pub fn start(
         options: RaftOptions,
         state: Arc<State>,
@@ -82,8 +82,9 @@ impl RaftNode {
             observer: options.observers.wal_sync.clone(),
             ..WalOptions::default()
         };
-        // Whoever has the log has the checkpoint too, which is read beside it: its memory is then not
-        // what reading the log has used, which sled would have to fill with 20 MiB of zeros.
+        // The claim on the log also covers the checkpoint. Read both in parallel, so that sled does
+        // not reuse the memory from reading the log, which it would have to fill with 20 MiB of
+        // zeros.
         let claimed = Wal::claim(&options.dir.join("wal"))?;
         let bound = bind(&options.listen)?;
         let reading = tokio::task::spawn_blocking(move || claimed.open(wal_options));
@@ -190,8 +191,8 @@ impl RaftNode {
         self.initialize_with(std::slice::from_ref(&self.shared.member)).await
     }
 
-    /// Makes `members`, of which this one is one, the voters of a new cluster. Each of them must be told
-    /// the same. Does nothing on a member that has a log already.
+    /// Makes `members`, which must include this member, the voters of a new cluster. All of them
+    /// must be given the same list. Does nothing if this member already has a log.
     pub async fn initialize_with(&self, members: &[MemberRecord]) -> Result<(), StartError> {
         let shared = &self.shared;
         let data = |error: String| StartError::Data(error);
@@ -205,7 +206,7 @@ impl RaftNode {
         };
         let members: Result<BTreeMap<_, _>, StartError> = members.iter().map(node).collect();
         match shared.raft.initialize(members?).await {
-            // Another one of them was quicker, and its entry is here already.
+            // Another member initialized the cluster first, and its entry has already arrived.
             Err(error) if matches!(error.api_error(), Some(InitializeError::NotAllowed(_))) => {
                 Ok(())
             }
@@ -213,12 +214,12 @@ impl RaftNode {
         }
     }
 
-    /// The addresses it listens on for peers.
+    /// Returns the addresses on which the member listens for peers.
     pub fn local_addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// The checkpoint of the state, to be asked for its size and to be rewritten.
+    /// Returns a handle to the checkpoint, for maintenance such as defragmentation.
     pub fn checkpoint(&self) -> CheckpointHandle {
         self.checkpoint.clone()
     }
@@ -232,7 +233,7 @@ impl RaftNode {
         let written = async {
             let mut newest = None;
             loop {
-                // One that is being written already may be too old: then another one follows.
+                // A snapshot in progress may be too old, in which case another one is triggered.
                 shared.raft.trigger().snapshot().await.map_err(stopped)?;
                 loop {
                     let snapshot = metrics.borrow_and_update().snapshot;
@@ -254,7 +255,7 @@ impl RaftNode {
         let shared = &self.shared;
         self.resign().await;
         shared.closing.store(true, Ordering::Relaxed);
-        // First those who watch: a member that is told to stop has not failed.
+        // Stop the watcher tasks first, so that a requested stop is not reported as a failure.
         self.tasks.lock().clear();
         shared.links.close();
         if let Err(error) = shared.raft.shutdown().await {
@@ -267,32 +268,32 @@ impl RaftNode {
     }
 }
 
-/// What a member has opened before it starts.
+/// The resources that a member opens before it starts.
 struct Opened {
     journal: Arc<dyn Journal>,
     recovered: Recovered,
-    /// `None`: it goes on without a checkpoint.
+    /// `None` if the member runs without a checkpoint.
     keeper: Option<Keeper>,
     bound: Bound,
 }
 
-/// Sockets that do not listen yet, and their addresses.
+/// Bound sockets that are not listening yet, and their addresses.
 type Bound = (Vec<TcpSocket>, Vec<SocketAddr>);
 
-/// Opens the checkpoint, which may fail without harm.
+/// Opens the checkpoint. A failure is not fatal.
 async fn open_checkpoint(options: &RaftOptions, state: &Arc<State>) -> Option<Keeper> {
     let (dir, state) = (options.dir.join(CHECKPOINT), state.clone());
     match Keeper::open_unless_stalled(dir.clone(), options.cluster, state).await {
         Ok(keeper) => Some(keeper.observed_by(options.observers.checkpoint.clone())),
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "going on without a checkpoint");
+            tracing::warn!(%error, dir = %dir.display(), "continuing without a checkpoint");
             None
         }
     }
 }
 
-/// Takes the addresses. While a member still reads its data connections are refused, rather than that
-/// its peers wait for a word.
+/// Binds the addresses without listening, so that while the member loads its data, peers are
+/// refused instead of waiting for a response.
 fn bind(wanted: &[SocketAddr]) -> Result<Bound, StartError> {
     let take = |address: SocketAddr| {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -317,7 +318,7 @@ fn listen(
     sockets.into_iter().zip(addresses).map(listen).collect()
 }
 
-/// Asks those that were members when this one last ran whether its cluster still is one.
+/// Checks with the last known members whether this member's cluster has been replaced.
 async fn ask_peers(
     context: &Arc<Context>,
     own: &MemberRecord,
@@ -371,7 +372,7 @@ impl Drop for RaftNode {
     }
 }
 
-/// What a question that has no answer of its own was told.
+/// Checks the response to a request that returns no data.
 fn done(told: &Told) -> Result<(), ConsensusError> {
     match told {
         Told::Done => Ok(()),
@@ -457,7 +458,7 @@ impl Consensus for RaftNode {
                 && !self.resigned.swap(true, Ordering::Relaxed)
                 && let Err(error) = self.shared.transfer(None).await
             {
-                tracing::info!(%error, "leadership was not handed over");
+                tracing::info!(%error, "leadership transfer failed");
             }
         })
     }

@@ -1,9 +1,9 @@
-//! Linearizable reads: all that wait at the same time share one round with the leader.
+//! Linearizable reads. Concurrent readers share one round with the leader.
 //!
-//! ReadIndex: the leader proves with a round of heartbeats that it still leads, and gives its commit
-//! index; a member that has applied that far may read locally. Calls that come while a round runs
-//! share the next one, because their answer must not be older than the call. A leader that is the only
-//! voter needs no round.
+//! In the `ReadIndex` protocol, the leader confirms its leadership with a round of heartbeats and
+//! returns its commit index; a member that has applied up to that index can read locally. Calls
+//! that arrive during a round share the next one, because the result must not be older than the
+//! call. A leader that is the only voter skips the round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::api::ConsensusError;
 use super::forward::{Call, Told};
 use super::shared::Shared;
 
-/// Pause after a round that failed.
+/// The delay after a failed round.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 type Waiter = oneshot::Sender<Result<(), ConsensusError>>;
@@ -38,7 +38,7 @@ impl ReadQueue {
 }
 
 impl Shared {
-    /// Waits until all that was committed before the call is applied here.
+    /// Waits until everything committed before the call is applied locally.
     pub(crate) async fn read_barrier(&self) -> Result<(), ConsensusError> {
         if self.is_closing() {
             return Err(ConsensusError::Stopped);
@@ -56,10 +56,13 @@ impl Shared {
         }
     }
 
-    /// Whether this member leads and nobody else votes: then nobody can have taken its place, and all that it has
-    /// acknowledged it has applied, also what it acknowledged before it was started again, once an entry
-    /// of its term is applied. This is as openraft's task told last. Between that and a quorum without
-    /// this member lie two changes of the voters, and that task tells of the first before it makes the other.
+    /// Returns whether this member is the leader and the only voter. No other member can then have
+    /// replaced it, and once an entry of its term is applied, so is everything it acknowledged,
+    /// even before a restart.
+    ///
+    /// The result is based on the latest metrics from openraft's task. That is safe because a
+    /// quorum without this member requires two voter changes, and the task publishes the first
+    /// before it makes the second.
     pub(crate) fn leads_alone(&self) -> bool {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
@@ -71,7 +74,7 @@ impl Shared {
             && voters.all(|id| *id == self.id)
     }
 
-    /// Runs round after round while calls wait.
+    /// Runs read rounds while calls are waiting.
     pub(crate) async fn serve_reads(self: Arc<Self>) {
         let mut batch = Vec::new();
         loop {
@@ -85,7 +88,7 @@ impl Shared {
             match result.unwrap_or(Err(ConsensusError::Timeout)) {
                 Ok(()) => answer(&mut batch, &Ok(())),
                 Err(ConsensusError::Stopped) => answer(&mut batch, &Err(ConsensusError::Stopped)),
-                // Nothing was done: those who wait share the next round with those who came since.
+                // The round had no effect, so its waiters share the next round with newer calls.
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }
@@ -103,7 +106,7 @@ impl Shared {
         self.applied_upto(index).await
     }
 
-    /// On the leader: the index up to which a reader must have applied.
+    /// Returns the index that a reader must have applied. Runs on the leader.
     pub(crate) async fn read_index(&self) -> Result<u64, ConsensusError> {
         let option =
             LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.timing.election());

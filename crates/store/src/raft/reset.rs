@@ -1,9 +1,9 @@
-//! A member's data made anew, while no member runs: what `--cluster-reset` does, from a snapshot file
-//! or from the data that a lost quorum left behind.
+//! Rebuilds a member's data offline for `--cluster-reset`, from a snapshot file or from the data
+//! left after a quorum loss.
 //!
-//! [`load`] reads the state, the caller says what has to be different in it, [`write()`] makes the data
-//! of a member of the new cluster in a directory of its own. Nothing here moves or removes what
-//! was there before.
+//! [`load`] reads the state, the caller supplies the changes to make, and [`write()`] writes the
+//! data for a member of the new cluster into a separate directory. Existing data is never moved or
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -25,35 +25,35 @@ use crate::store::state::State;
 use crate::store::types::{ClusterId, Command, MemberId, MemberRecord, Revision};
 use crate::store::wal::{Wal, WalOptions};
 
-/// How many bytes of the log are read at once.
+/// The number of log bytes read at a time.
 const READ_BYTES: usize = 8 * 1024 * 1024;
 
-/// Where a state is read from.
+/// The source from which a state is loaded.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// An open snapshot file, and its path for messages; all of it is verified.
+    /// An open snapshot file, and its path for error messages. The whole file is verified.
     Snapshot(&'a File, &'a Path),
-    /// The store's directory of a member of this cluster that does not run: its newest snapshot and
-    /// every entry of its log. An entry may not have been committed: whoever wrote it was told
-    /// nothing, so that it may count; one that was committed is lost for nobody.
+    /// The store directory of a stopped member of the given cluster: its newest snapshot and all
+    /// log entries. Applying an uncommitted entry is safe, because its proposer never received a
+    /// result; no committed entry is lost.
     Data(&'a Path, ClusterId),
 }
 
-/// A state that was read.
+/// A loaded state and its origin.
 #[derive(Debug)]
 pub struct Loaded {
     /// The state.
     pub state: Arc<State>,
-    /// The cluster it is of; 0 when that is not known.
+    /// The cluster that the state belongs to, or 0 if unknown.
     pub cluster: ClusterId,
-    /// The highest term that is known there.
+    /// The highest term found in the source.
     pub term: u64,
 }
 
-/// Reads a state. Blocks on the disk.
+/// Reads a state. Blocks on disk I/O.
 ///
 /// # Errors
-/// What is read is damaged, or the log does not reach back to the snapshot.
+/// Fails if the data is corrupt or there is a gap between the snapshot and the log.
 pub fn load(source: Source<'_>) -> io::Result<Loaded> {
     match source {
         Source::Snapshot(file, path) => {
@@ -100,8 +100,8 @@ fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<Loaded> {
     Ok(Loaded { state, cluster, term })
 }
 
-/// How far the log in `dir` goes; `None` without one. It is copied into `scratch` first: its member may
-/// run, and is not disturbed. Blocks on the disk.
+/// Returns the end of the log in `dir`, or `None` if there is no log. The log is first copied into
+/// `scratch`, so a running member is not disturbed. Blocks on disk I/O.
 pub fn log_end(dir: &Path, scratch: &Path) -> io::Result<Option<LogEnd>> {
     let wal = dir.join("wal");
     if !wal.is_dir() {
@@ -148,19 +148,19 @@ fn replay(state: &State, index: u64, bytes: bytes::Bytes) -> io::Result<()> {
                 let why = format!("log entry {index} cannot be applied: {error}");
                 io::Error::new(io::ErrorKind::InvalidData, why)
             })?;
-            // What the state answers was for whoever proposed it.
+            // The outcome mattered only to the original proposer.
             drop(state.apply(index, term, command));
         }
     }
     Ok(())
 }
 
-/// Writes the data of `own`, one of the `members` of a new cluster, into `dir`, which must be empty or missing:
-/// `loaded` with all members replaced by `members`, and `changes` made. What is written for one member is what is
-/// written for the others, but for the vote. Durable afterwards. Gives the revision.
+/// Writes the data of member `own` of a new cluster into `dir`, which must be empty or missing. The
+/// data is `loaded` with its members replaced by `members` and with `changes` applied; apart from
+/// the vote, it is identical for all members. Returns the revision once the data is durable.
 ///
 /// # Errors
-/// It cannot be written, or a change is refused.
+/// Fails if the data cannot be written or a change is rejected.
 pub fn write(
     loaded: &Loaded,
     dir: &Path,
@@ -193,7 +193,8 @@ pub fn write(
     crate::pki::files::private_directory(&snap)?;
     let path = snap.join(name(Some(entry::log_id(term, index))));
     let info = snapfile::write(&path, cluster, state.export())?;
-    // A log without entries whose vote is of the snapshot's term: elections go on from there.
+    // Write an empty log with a vote in the snapshot's term, so that elections continue from that
+    // term.
     let (wal, _) = Wal::open(&dir.join("wal"), WalOptions::default())?;
     let (done, durable) = std::sync::mpsc::channel();
     let told = Box::new(move |result| drop(done.send(result)));
@@ -203,7 +204,8 @@ pub fn write(
     Ok(info.header.revision)
 }
 
-/// A membership of these voters; whoever was a member before never is one again under that number.
+/// Builds a membership with `members` as the only voters. All other previous members are marked as
+/// removed, so their IDs cannot be reused.
 fn only(
     state: &State,
     members: &[MemberRecord],

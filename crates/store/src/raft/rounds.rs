@@ -1,7 +1,8 @@
-//! The leader's writes, in rounds: what is proposed while one round is under way goes together in the next.
+//! Batches the leader's writes into rounds: proposals that arrive during one round are submitted
+//! together in the next.
 //!
-//! Each batch costs every member a write, an fdatasync and two messages, whatever is in it. A proposal that
-//! finds nothing under way does not wait.
+//! Regardless of its size, each batch costs every member a write, an fdatasync and two messages. If
+//! no round is in progress, a proposal is submitted immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,38 +19,40 @@ use super::shared::Shared;
 use super::types::{Proposal, TypeConfig};
 use crate::store::types::Outcome;
 
-/// The next round begins after so long, also when the last one is not over: peers may be far away, or gone.
+/// The next round starts after this long even if the previous one is unfinished, because peers may
+/// be distant or unreachable.
 const PATIENCE: Duration = Duration::from_millis(10);
 
-/// Most proposals of one round.
+/// The maximum number of proposals per round.
 const ROUND_MAX: usize = 4096;
 
-/// The leader's answer to a proposal: index, term, outcome.
+/// The leader's response to a proposal: index, term and outcome.
 pub(crate) type Committed = Result<(u64, u64, Outcome), ConsensusError>;
 
-/// A proposal, and who waits for it.
+/// A proposal and the channel for its result.
 pub(crate) type Waiting = (Proposal, oneshot::Sender<Committed>);
 
 impl Shared {
-    /// Proposes on this member. [`ConsensusError::NotLeader`] means that nothing was done.
+    /// Proposes on this member. [`ConsensusError::NotLeader`] means that the proposal had no
+    /// effect.
     pub(crate) async fn propose_here(&self, bytes: Bytes) -> Committed {
         let (tell, told) = oneshot::channel();
         self.writes.send((Proposal(bytes), tell)).map_err(|_| ConsensusError::Stopped)?;
         told.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Writes what is proposed, as long as the member runs.
+    /// Submits queued proposals for the lifetime of the member.
     pub(crate) async fn serve_writes(self: Arc<Self>, waiting: mpsc::UnboundedReceiver<Waiting>) {
         in_rounds(waiting, |round| self.write(round)).await;
     }
 
-    /// Who is not answered here learns that the member has stopped.
+    /// Submits one round. A proposer whose channel is dropped here gets a "server stopped" error.
     async fn write(&self, round: Vec<Waiting>) {
         let (proposals, tells): (Vec<_>, Vec<_>) = round.into_iter().unzip();
         let Ok(mut results) = self.raft.client_write_many(proposals).await else { return };
         for tell in tells {
             let Some(Ok(result)) = results.next().await else { return };
-            // Who gave up does not mind.
+            // The proposer may have been cancelled.
             let _ = tell.send(committed(result));
         }
     }
@@ -64,7 +67,7 @@ fn committed(result: WriteResult<TypeConfig>) -> Committed {
     Ok((written.log_id.index, written.log_id.leader_id.term, outcome))
 }
 
-/// Does `work` on all that is `waiting`, round after round.
+/// Runs `work` on successive batches of the items in `waiting`.
 async fn in_rounds<T, F: Future<Output = ()>>(
     mut waiting: mpsc::UnboundedReceiver<T>,
     work: impl Fn(Vec<T>) -> F,
@@ -77,7 +80,7 @@ async fn in_rounds<T, F: Future<Output = ()>>(
             Some(()) = under_way.next() => continue,
         }
         under_way.push(work(round));
-        // What is not over by then goes on beside the next round.
+        // Unfinished rounds continue concurrently with the next one.
         let _ = timeout(PATIENCE, async { while under_way.next().await.is_some() {} }).await;
     }
 }

@@ -1,4 +1,4 @@
-//! What all parts of a running member share.
+//! The state shared by all tasks of a running member.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ use super::types::TypeConfig;
 use crate::store::state::State;
 use crate::store::types::{MemberId, MemberRecord};
 
-/// Most proposals that wait at the same time.
+/// The maximum number of pending proposals.
 const PROPOSALS_MAX: usize = 32 * 1024;
 
 /// One running member.
@@ -40,13 +40,13 @@ pub(crate) struct Shared {
     pub(crate) reads: ReadQueue,
     pub(crate) writes: mpsc::UnboundedSender<Waiting>,
     pub(crate) leases: Arc<LeaseKeeper>,
-    /// Held while the membership is changed: one change at a time.
+    /// Serializes membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) proposals: AtomicUsize,
     pub(crate) closing: AtomicBool,
 }
 
-/// A place among the proposals that wait.
+/// A permit for one pending proposal.
 pub(crate) struct Admitted<'a>(&'a AtomicUsize);
 
 impl Drop for Admitted<'_> {
@@ -56,7 +56,7 @@ impl Drop for Admitted<'_> {
 }
 
 impl Shared {
-    /// Takes a place among the proposals that wait.
+    /// Acquires a permit for a pending proposal.
     pub(crate) fn admit(&self) -> Result<Admitted<'_>, ConsensusError> {
         let admitted = Admitted(&self.proposals);
         if self.proposals.fetch_add(1, Ordering::Relaxed) >= PROPOSALS_MAX {

@@ -1,6 +1,6 @@
-//! The state in a snapshot file, out and in.
+//! Writes the state to a snapshot file and reads it back.
 //!
-//! A record of the file is the length of the record's key (u32, little endian), the key, the value.
+//! Each record in the file consists of the key length (u32, little endian), the key and the value.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::store::snapshot::{SnapshotHeader, SnapshotInfo, SnapshotReader, Snaps
 use crate::store::state::{Checked, Checker, Export, Import, Record, State};
 use crate::store::types::{ClusterId, MemberId};
 
-/// Writes what `export` gives into a new file; durable and verified afterwards.
+/// Writes the records of `export` to a new file, then syncs and verifies it.
 pub fn write(path: &Path, cluster: ClusterId, export: Export) -> io::Result<SnapshotInfo> {
     let (applied_index, term) = export.applied();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -37,7 +37,7 @@ pub fn write(path: &Path, cluster: ClusterId, export: Export) -> io::Result<Snap
     Ok(writer.finish()?)
 }
 
-/// Reads what `reader` gives into `state`; on an error the state stays as it was.
+/// Loads the records from `reader` into `state`. On error the state is unchanged.
 pub(crate) fn read<F: std::borrow::Borrow<std::fs::File>>(
     reader: SnapshotReader<F>,
     state: &Arc<State>,
@@ -50,11 +50,12 @@ pub(crate) fn read<F: std::borrow::Borrow<std::fs::File>>(
     state.install(import).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Reads a file to its end as a restore would, in little memory: hash, records, and that they make a
-/// state of the cluster that the header names. Keeps the system's records called `wanted`.
+/// Validates a whole file as a restore would, using little memory: the hash, the records, and that
+/// they form a state of the cluster named in the header. Retains the system records named in
+/// `wanted`.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`] when the file is not what it should be, with words for a person.
+/// Returns [`io::ErrorKind::InvalidData`] with a user-facing message if the file is invalid.
 pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     mut reader: SnapshotReader<F>,
     wanted: &[&str],
@@ -69,13 +70,13 @@ pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     let info = reader.info().clone();
     if checked.revision != info.header.revision {
         let (says, holds) = (info.header.revision, checked.revision);
-        return Err(invalid(format!("it says revision {says} and holds revision {holds}")));
+        return Err(invalid(format!("the header specifies revision {says}, but the data has revision {holds}")));
     }
     meta(&info.header)?;
     Ok((info, checked))
 }
 
-/// What openraft wants to know of a snapshot.
+/// Builds openraft's snapshot metadata from a header.
 pub(crate) fn meta(header: &SnapshotHeader) -> io::Result<SnapshotMeta> {
     if header.membership.is_empty() {
         return Ok(SnapshotMeta::default());
@@ -88,18 +89,18 @@ pub(crate) fn meta(header: &SnapshotHeader) -> io::Result<SnapshotMeta> {
     })
 }
 
-/// How the members stand.
+/// The member IDs of a cluster, grouped by role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Who votes.
+    /// The voting members.
     pub voters: Vec<MemberId>,
-    /// Who does not vote.
+    /// The non-voting members.
     pub learners: Vec<MemberId>,
-    /// Who was removed.
+    /// The removed members.
     pub removed: Vec<MemberId>,
 }
 
-/// What stands in a state's membership.
+/// Decodes the membership stored in a state.
 pub fn standing(membership: Option<&Bytes>) -> io::Result<Standing> {
     let Some(bytes) = membership else { return Ok(Standing::default()) };
     let beside: Beside = postcard::from_bytes(bytes)

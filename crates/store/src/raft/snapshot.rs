@@ -1,8 +1,8 @@
-//! Snapshot files of one member: made, kept, sent, taken in.
+//! Creates, stores, sends and receives the snapshot files of one member.
 //!
-//! There is one current file in `<dir>/snap`, named by term and index of the last entry in it. A
-//! file gets its name only when it is whole, verified and durable, so that the log may be purged up
-//! to it. Files that are being written or received end in `.part` and are removed at start.
+//! `<dir>/snap` holds one current file, named after the term and index of its last entry. A file
+//! gets its final name only once it is complete, verified and durable, so the log can be purged up
+//! to it. Files being written or received end in `.part` and are removed at startup.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,7 @@ use crate::store::types::ClusterId;
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// An open snapshot file. It stays readable when its name is removed.
+/// An open snapshot file. It remains readable after being unlinked.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     path: PathBuf,
@@ -38,12 +38,12 @@ impl SnapshotFile {
         Ok(Self { path: path.to_owned(), file: Arc::new(File::open(path)?) })
     }
 
-    /// Its length in bytes.
+    /// Returns the file size in bytes.
     pub(crate) fn length(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
 
-    /// Up to `length` bytes from `offset` on.
+    /// Reads `length` bytes starting at `offset`.
     pub(crate) async fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let file = self.file.clone();
         blocking(move || {
@@ -61,7 +61,7 @@ pub(crate) struct SnapshotStore {
     cluster: ClusterId,
     current: Mutex<Option<Snapshot>>,
     observer: Option<Observer>,
-    /// Somebody waits for a snapshot with the entry of this index.
+    /// The log index that a requested snapshot must include.
     wanted: AtomicU64,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Receiving {
 }
 
 impl SnapshotStore {
-    /// Opens the directory and finds the newest whole snapshot; one that is damaged is set aside.
+    /// Opens the directory and finds the newest intact snapshot. Damaged snapshots are renamed.
     pub(crate) fn open(dir: &Path, cluster: ClusterId) -> io::Result<Self> {
         create_private_dir(dir)?;
         let store = Self {
@@ -100,7 +100,7 @@ impl SnapshotStore {
                 Ok(snapshot) if newest.is_none() => newest = Some(snapshot),
                 Ok(_) => fs::remove_file(&path)?,
                 Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "setting a snapshot aside");
+                    tracing::error!(path = %path.display(), %error, "setting a damaged snapshot aside");
                     fs::rename(&path, path.with_extension("damaged"))?;
                 }
             }
@@ -109,34 +109,34 @@ impl SnapshotStore {
         Ok(store)
     }
 
-    /// With somebody who is told how long writing a file took.
+    /// Sets the observer that receives the time taken to write each file.
     pub(crate) fn observed_by(self, observer: Option<Observer>) -> Self {
         Self { observer, ..self }
     }
 
-    /// The newest snapshot.
+    /// Returns the newest snapshot.
     pub(crate) fn current(&self) -> Option<Snapshot> {
         self.current.lock().clone()
     }
 
-    /// Where the newest snapshot is.
+    /// Returns the path of the newest snapshot.
     pub(crate) fn newest_path(&self) -> Option<PathBuf> {
         self.current.lock().as_ref().map(|current| current.snapshot.path.clone())
     }
 
-    /// Asks that the next snapshot be made, whatever it costs, if none is there with the entry at
-    /// `index`.
+    /// Forces the next snapshot to be built regardless of cost, unless one already includes the
+    /// entry at `index`.
     pub(crate) fn want(&self, index: u64) {
         self.wanted.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Whether somebody asked for a newer snapshot than there is.
+    /// Returns whether a snapshot newer than the current one was requested.
     pub(crate) fn is_wanted(&self) -> bool {
         let current = self.current.lock().as_ref().and_then(|current| current.meta.last_log_id);
         current.map_or(0, |last| last.index) < self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Reads a file to its end; errs unless it is whole and of this cluster.
+    /// Reads a whole file, and fails unless it is intact and belongs to this cluster.
     fn verify(&self, file: &SnapshotFile) -> io::Result<Snapshot> {
         let info = verify_file(&file.file, &file.path)?;
         self.check_cluster(info.header.cluster_id)?;
@@ -147,7 +147,7 @@ impl SnapshotStore {
         if cluster == self.cluster {
             return Ok(());
         }
-        let why = format!("the snapshot is of cluster {cluster:x}, not of {:x}", self.cluster);
+        let why = format!("the snapshot belongs to cluster {cluster:x}, not to {:x}", self.cluster);
         Err(io::Error::new(io::ErrorKind::InvalidData, why))
     }
 
@@ -168,7 +168,8 @@ impl SnapshotStore {
         Ok(snapshot)
     }
 
-    /// Gives a verified file that was received its name, durably, and removes the older one.
+    /// Durably renames a received and verified file to its final name, and removes the older
+    /// snapshot.
     fn adopt(&self, mut snapshot: Snapshot) -> io::Result<()> {
         snapshot.snapshot.file.sync_all()?;
         let name = self.dir.join(name(snapshot.meta.last_log_id));
@@ -179,7 +180,8 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Makes `snapshot` the current one unless a newer one is, and removes the other file.
+    /// Makes `snapshot` the current one unless the current one is newer, and removes the other
+    /// file.
     fn replace(&self, snapshot: Snapshot) {
         let mut current = self.current.lock();
         let gone = match current.take() {
@@ -200,7 +202,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Begins to receive a snapshot of `length` bytes.
+    /// Starts receiving a snapshot of `length` bytes.
     pub(crate) async fn receive(self: &Arc<Self>, length: u64) -> io::Result<Receiving> {
         let store = self.clone();
         blocking(move || {
@@ -211,7 +213,7 @@ impl SnapshotStore {
         .await
     }
 
-    /// Replaces the state by what is in `file`, which was verified and becomes the current
+    /// Replaces the state with the contents of the verified `file`, which becomes the current
     /// snapshot.
     pub(crate) async fn install(
         self: &Arc<Self>,
@@ -234,7 +236,7 @@ impl SnapshotStore {
 }
 
 impl Receiving {
-    /// Takes the next bytes.
+    /// Appends the next chunk.
     pub(crate) async fn write(&mut self, bytes: &Bytes) -> io::Result<()> {
         let (file, bytes, offset) = (self.file.clone(), bytes.clone(), self.written);
         self.written += bytes.len() as u64;
@@ -244,7 +246,8 @@ impl Receiving {
         blocking(move || file.write_all_at(&bytes, offset)).await
     }
 
-    /// Ends it: reads all of it again, and checks that it is what was announced.
+    /// Completes the transfer: rereads the whole file and checks that it matches the announced
+    /// metadata.
     pub(crate) async fn finish(
         self,
         store: &Arc<SnapshotStore>,
@@ -267,7 +270,7 @@ impl Receiving {
     }
 }
 
-/// Makes a snapshot of the state as it is when it is asked.
+/// Builds a snapshot of the state at the time of the request.
 pub(crate) struct SnapshotMaker {
     store: Arc<SnapshotStore>,
     state: Arc<State>,
@@ -294,13 +297,13 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// The name of a file that ends with this entry.
+/// Returns the file name for a snapshot that ends with entry `last`.
 pub(crate) fn name(last: Option<LogId>) -> String {
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));
     format!("{term:016x}-{index:016x}.snap")
 }
 
-/// Term and index in a file's name.
+/// Parses the term and index from a file name.
 fn named(path: &Path) -> Option<(u64, u64)> {
     let (term, index) = path.file_stem()?.to_str()?.split_once('-')?;
     Some((u64::from_str_radix(term, 16).ok()?, u64::from_str_radix(index, 16).ok()?))

@@ -1,4 +1,4 @@
-//! Turns openraft's metrics into [`RaftStatus`], and keeps the roster of peers.
+//! Converts openraft's metrics into [`RaftStatus`] and maintains the roster of peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use super::shared::Shared;
 use super::types::{LogId, TypeConfig};
 use crate::store::types::MemberId;
 
-/// Metrics change with every batch of entries; they are looked at this often.
+/// The minimum interval between reads of the metrics, which change with every batch of entries.
 const PACE: Duration = Duration::from_millis(5);
 
-/// The log's space may change without the metrics; it is looked at this often at least.
+/// The maximum interval between checks of the log's free space, which can change independently of
+/// the metrics.
 const SPACE_PACE: Duration = Duration::from_secs(1);
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
@@ -53,7 +54,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
     }
 }
 
-/// Makes the status and the roster those of `metrics`.
+/// Updates the status and the roster from `metrics`.
 fn publish(shared: &Shared, metrics: &Metrics) -> RaftStatus {
     let mut status = status_of(metrics);
     status.leader = leader(&shared.contact, metrics).filter(|_| status.failed.is_none());
@@ -72,13 +73,13 @@ fn publish(shared: &Shared, metrics: &Metrics) -> RaftStatus {
     status
 }
 
-/// The status as it is now.
+/// Refreshes and returns the status.
 pub(crate) fn fresh(shared: &Shared) -> RaftStatus {
     let metrics = shared.raft.metrics().borrow_watched().clone();
     publish(shared, &metrics)
 }
 
-/// Waits until the membership entry at `log_id` shows in the status.
+/// Waits until the status reflects the membership entry at `log_id`.
 pub(crate) async fn shows(shared: &Shared, log_id: LogId) {
     let mut metrics = shared.raft.metrics();
     while *metrics.borrow_and_update().membership_config.log_id() < Some(log_id) {
@@ -89,11 +90,11 @@ pub(crate) async fn shows(shared: &Shared, log_id: LogId) {
     fresh(shared);
 }
 
-/// The leader, if it is still there. openraft names the last one that was elected.
+/// Returns the leader if it is still alive. openraft reports the last elected leader regardless.
 fn leader(contact: &Contact, metrics: &Metrics) -> Option<MemberId> {
     let (leader, term) = (metrics.current_leader?, metrics.current_term);
     if leader == metrics.id {
-        // One that was started again finds its own old vote, and leads no more.
+        // A restarted member finds its own old vote, but is no longer the leader.
         if !metrics.state.is_leader() {
             return None;
         }
@@ -111,7 +112,7 @@ fn leader(contact: &Contact, metrics: &Metrics) -> Option<MemberId> {
 fn status_of(metrics: &Metrics) -> RaftStatus {
     let membership = metrics.membership_config.membership();
     let index = |log_id: &Option<LogId>| log_id.map_or(0, |log_id| log_id.index);
-    // While a change of voters is under way, those of before: it is not made until it is over.
+    // During a voter change, report the old voters: the change takes effect only when it completes.
     let voters = membership.get_joint_config().first();
     let voters: Vec<_> = voters.into_iter().flatten().copied().collect();
     let matched = metrics.replication.iter().flatten();
@@ -139,8 +140,8 @@ fn status_of(metrics: &Metrics) -> RaftStatus {
     }
 }
 
-/// Keeps addresses and names as the newest membership has them, committed or not: a change of them
-/// has to reach the peers before it can be committed.
+/// Updates addresses and names from the newest membership, even if uncommitted, because an address
+/// change must reach the peers before it can be committed.
 fn keep_roster(shared: &Shared, metrics: &Metrics) {
     let roster = &shared.links.context.roster;
     let membership = metrics.membership_config.membership();
@@ -157,7 +158,7 @@ fn keep_roster(shared: &Shared, metrics: &Metrics) {
     }
 }
 
-/// Notes who was removed; the set only grows.
+/// Records removed members. The set only grows.
 pub(crate) fn note_removed(roster: &arc_swap::ArcSwap<Roster>, removed: &BTreeSet<MemberId>) {
     if !removed.is_subset(&roster.load().removed) {
         roster.rcu(|current| Roster {

@@ -1,4 +1,4 @@
-//! The types that openraft is instantiated with, and their names in this room.
+//! The type configuration for openraft, and aliases for the resulting types.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::types::{MemberId, Outcome};
 
-/// A command in its encoded form (`store::codec`), as it stands in the log and on the wire.
+/// An encoded command (`store::codec`), as stored in the log and sent on the wire.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
@@ -24,21 +24,21 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What the membership itself says of a member, so that peers can be reached before any state is
-/// there.
+/// The member data stored in the Raft membership, so that peers are reachable before any state
+/// exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberNode {
-    /// `host:port` of its peer listeners, in order of preference.
+    /// The `host:port` of each peer listener, in order of preference.
     pub(crate) addresses: Vec<String>,
-    /// Its name; empty until it is known.
+    /// The member name, or empty if not yet known.
     pub(crate) name: String,
-    /// It was added to become a voter: the leader promotes it once it has caught up.
+    /// Whether the leader promotes the member to voter once it has caught up.
     pub(crate) promote: bool,
 }
 
 openraft::declare_raft_types!(
-    /// How openraft is instantiated. The standard leader id allows one leader in a term, which is
-    /// what etcd's clients expect of `raft_term`.
+    /// The type configuration for openraft. The standard leader ID allows one leader per term, as
+    /// etcd's clients expect of `raft_term`.
     pub(crate) TypeConfig:
         D = Proposal,
         R = Option<Outcome>,

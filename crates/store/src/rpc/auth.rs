@@ -1,4 +1,4 @@
-//! The Auth service: users, roles, and who may do what.
+//! The Auth service: users, roles and permissions.
 
 use std::time::SystemTime;
 
@@ -15,17 +15,17 @@ use super::pb::etcdserverpb as pb;
 use crate::store::auth::{Auth, AuthError};
 use crate::store::types::{AuthChange, Caller, Command, KeyRange};
 
-/// Letters of a token before the index.
+/// The number of random letters that precede the log index in a token.
 const TOKEN_LETTERS: usize = 16;
 
-/// Auth over a member.
+/// The Auth service of a member.
 #[derive(Clone)]
 pub(crate) struct AuthService(pub(crate) Member);
 
 type Header = Option<pb::ResponseHeader>;
 
 impl AuthService {
-    /// Proposes what a request asks for; gives the header of the answer.
+    /// Proposes the change in a request and returns the response header.
     async fn change<T>(
         &self,
         rpc: Rpc,
@@ -44,7 +44,7 @@ impl AuthService {
         Ok(changed?)
     }
 
-    /// Reads what a request asks for, once this member has seen all changes made before it.
+    /// Serves a read request after this member has applied all earlier changes.
     async fn read<T, A>(
         &self,
         rpc: Rpc,
@@ -64,7 +64,8 @@ impl AuthService {
         Ok(answer?)
     }
 
-    /// The bcrypt hash of a password, made on a thread of its own: it takes long by design.
+    /// Computes the bcrypt hash of a password on a blocking thread, since hashing is slow by
+    /// design.
     async fn hashed(&self, password: String) -> Result<String, Status> {
         let cost = self.0.login.bcrypt_cost;
         let hash = tokio::task::spawn_blocking(move || bcrypt::non_truncating_hash(password, cost));
@@ -72,7 +73,7 @@ impl AuthService {
         hash.map_err(|error| Status::unknown(format!("bcrypt: {error}")))
     }
 
-    /// Checks a password and gives a token for it. The password goes no further than here.
+    /// Verifies a password and returns a token. The password never leaves this function.
     async fn login(&self, name: String, password: String) -> Result<String, ApiError> {
         self.0.barrier().await?;
         loop {
@@ -81,7 +82,7 @@ impl AuthService {
             let check = move || bcrypt::non_truncating_verify(given, &hash).unwrap_or(false);
             let right = tokio::task::spawn_blocking(check).await;
             if !right.map_err(|_| ApiError::STOPPED)? {
-                tracing::warn!(user = name, "a log-in with a wrong password");
+                tracing::warn!(user = name, "login failed: wrong password");
                 return Err(AuthError::Failed.into());
             }
             let token = match &self.0.tokens {
@@ -96,7 +97,7 @@ impl AuthService {
         }
     }
 
-    /// A token that all members remember from now on.
+    /// Issues a simple token and replicates it to all members.
     async fn remembered(&self, user: &str) -> Result<String, ApiError> {
         let letters: String = (0..TOKEN_LETTERS).map(|_| letter()).collect();
         let login = AuthChange::Login { user: user.to_owned(), token: token_hash(&letters) };
@@ -106,14 +107,14 @@ impl AuthService {
     }
 }
 
-/// The bcrypt hash that a client made itself, in base64. An empty one, or what is no hash, fits no
+/// Decodes a base64 bcrypt hash computed by the client. An empty or invalid hash matches no
 /// password (etcd `server/auth/store.go`, `selectPassword`).
 fn hash_given(base64: &str) -> Result<String, AuthError> {
     let hash = BASE64_STANDARD.decode(base64).map_err(|_| AuthError::NoPassword)?;
     Ok(String::from_utf8(hash).unwrap_or_default())
 }
 
-/// A letter of a token.
+/// Returns a random letter for a token.
 fn letter() -> char {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     LETTERS.get(rand::random_range(0..LETTERS.len())).map_or('a', |letter| char::from(*letter))

@@ -1,4 +1,4 @@
-//! Who asks: the token or the certificate that came with a call, and the tokens of this member.
+//! Identifies callers by token or client certificate, and expires this member's tokens.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,49 +16,49 @@ use crate::store::auth::{Auth, AuthError, TokenHash};
 use crate::store::lease::Leases;
 use crate::store::types::{Caller, Command};
 
-/// How often tokens are looked through for those that ended.
+/// The interval between sweeps for expired tokens.
 const SWEEP_PACE: Duration = Duration::from_secs(1);
 
-/// How users log in.
+/// The authentication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Login {
-    /// How long a token lasts after it was last used on a member (etcd's `--auth-token-ttl`).
+    /// The lifetime of a token after its last use on a member (etcd's `--auth-token-ttl`).
     pub token_ttl: Duration,
-    /// What hashing a password costs, as the logarithm of rounds: 4 to 31 (etcd's `--bcrypt-cost`).
+    /// The bcrypt cost, as the logarithm of the number of rounds: 4 to 31 (etcd's `--bcrypt-cost`).
     pub bcrypt_cost: u32,
-    /// Whether the common name of a client's certificate is a user's (etcd: with
+    /// Whether the common name of a client certificate is used as the user name (as in etcd with
     /// `--client-cert-auth`).
     pub by_certificate: bool,
 }
 
 impl Default for Login {
-    /// etcd's defaults where clients must show certificates.
+    /// Returns etcd's defaults for a server that requires client certificates.
     fn default() -> Self {
         Self { token_ttl: Duration::from_secs(300), bcrypt_cost: 10, by_certificate: true }
     }
 }
 
-/// What users get for their passwords (etcd's `--auth-token`).
+/// The kind of token issued for a password login (etcd's `--auth-token`).
 #[derive(Clone, Debug, Default)]
 pub enum Tokens {
-    /// Random letters that all members remember.
+    /// Random tokens that are stored on all members.
     #[default]
     Simple,
-    /// Signed ones that nobody has to remember.
+    /// Signed JWTs, which need no server-side state.
     Signed(Arc<Jwt>),
-    /// Nothing: users come with certificates only.
+    /// No tokens: users authenticate only with certificates.
     None,
 }
 
-/// The name in the certificate of the client at the other end of a connection.
+/// The common name in the client certificate of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateName(pub(crate) Arc<str>);
 
-/// When each token was last used on this member.
+/// The time at which each token was last used on this member.
 #[derive(Default)]
 pub(crate) struct TokenUse(Mutex<HashMap<TokenHash, Instant>>);
 
-/// What came with a call to show who calls. Not for logs.
+/// The credentials of a call. They must not be logged.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     token: Option<String>,
@@ -66,7 +66,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Those of a call.
+    /// Extracts the credentials from a request.
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
         Self {
             token: token(request.metadata()),
@@ -81,23 +81,24 @@ fn token(metadata: &MetadataMap) -> Option<String> {
     Some(given.strip_prefix("Bearer ").unwrap_or(given).to_owned())
 }
 
-/// What is kept of a token: who reads the log or memory of a member cannot use it.
+/// Hashes a token for storage, so that it cannot be recovered from a member's log or memory.
 pub(crate) fn token_hash(token: &str) -> TokenHash {
     Sha256::digest(token.as_bytes()).into()
 }
 
 impl Member {
-    /// Who makes a call; nobody where nobody has to be somebody.
+    /// Identifies the caller. Returns `None` if authentication is disabled or the request has no
+    /// credentials.
     pub(crate) async fn caller<T>(&self, request: &Request<T>) -> Result<Option<Caller>, ApiError> {
         if !self.state.auth_enabled() {
             return Ok(None);
         }
-        // Taken out before anything is waited for: not every request can be looked at elsewhere.
+        // Extract the credentials before any await, because not every request type is `Sync`.
         let credentials = Credentials::of(request);
         self.caller_with(&credentials).await
     }
 
-    /// The same for who showed `credentials` earlier.
+    /// Identifies the caller from previously extracted `credentials`.
     pub(crate) async fn caller_with(
         &self,
         credentials: &Credentials,
@@ -120,8 +121,8 @@ impl Member {
         Ok(named.map(|name| Caller { user: name.0.to_string(), revision }))
     }
 
-    /// A token was made by the log entry whose index it names: one that this member has yet to apply
-    /// is waited for.
+    /// Resolves a simple token. The token names the log entry that created it, so this waits if
+    /// that entry is not yet applied.
     async fn caller_of_token(&self, token: &str) -> Result<Caller, ApiError> {
         let invalid = ApiError::INVALID_AUTH_TOKEN;
         let (name, index) = token.split_once('.').ok_or(invalid)?;
@@ -143,7 +144,7 @@ impl Member {
         Ok(caller)
     }
 
-    /// Refuses what the rights of a caller do not allow.
+    /// Runs a permission check, unless authentication is disabled.
     pub(crate) fn permit(
         &self,
         check: impl FnOnce(&Auth, &Leases) -> Result<(), AuthError>,
@@ -159,12 +160,12 @@ impl Member {
         self.permit(|auth, _| auth.permit_admin(caller))
     }
 
-    /// Refuses a caller who did not say who it is.
+    /// Rejects an anonymous caller.
     pub(crate) fn permit_known(&self, caller: Option<&Caller>) -> Result<(), ApiError> {
         self.permit(|_, _| caller.map(drop).ok_or(AuthError::UserEmpty))
     }
 
-    /// Refuses an answer if users or roles were changed while it was made.
+    /// Fails if users or roles changed while the response was being built.
     pub(crate) fn permit_still(&self, caller: Option<&Caller>) -> Result<(), ApiError> {
         self.permit(|auth, _| match caller {
             Some(caller) if caller.revision != auth.revision => Err(AuthError::OldRevision),
@@ -172,7 +173,7 @@ impl Member {
         })
     }
 
-    /// Ends tokens that were not used for long, until the server stops.
+    /// Expires idle tokens until the server stops.
     pub(crate) async fn watch_tokens(self) {
         loop {
             tokio::select! {
@@ -194,7 +195,7 @@ impl Member {
     }
 }
 
-/// A command as it is proposed for a caller.
+/// Wraps a command with the identity of its caller, if any.
 pub(crate) fn signed(caller: Option<Caller>, command: Command) -> Command {
     match caller {
         None => command,

@@ -1,5 +1,5 @@
-//! What a request must be before anything is done with it, in etcd's order and with its refusals
-//! (etcd `server/etcdserver/api/v3rpc/key.go`). Pure.
+//! Request validation, with etcd's order of checks and errors (etcd
+//! `server/etcdserver/api/v3rpc/key.go`). Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use super::errors::ApiError;
 use super::pb::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
-/// Refuses what would be too large for the log.
+/// Rejects a request that is too large for the log.
 pub(crate) fn size(request: &impl Message, bytes_max: usize) -> Result<(), ApiError> {
     if request.encoded_len() > bytes_max {
         return Err(ApiError::REQUEST_TOO_LARGE);
@@ -22,7 +22,7 @@ fn key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() { Err(ApiError::EMPTY_KEY) } else { Ok(()) }
 }
 
-/// A key, and known sort options.
+/// Checks that a range request has a key and valid sort options.
 pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), ApiError> {
     key(&request.key)?;
     if pb::range_request::SortOrder::try_from(request.sort_order).is_err()
@@ -33,11 +33,12 @@ pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What [`range`] wants, in the order of keys and without filters: the pieces are sent as they are found.
+/// Applies the checks of [`range`], and also requires key order and no filters, because chunks are
+/// sent as they are read.
 pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), ApiError> {
     use pb::range_request::{SortOrder, SortTarget};
     range(request)?;
-    // Without an order the field to order by counts for nothing here.
+    // Without a sort order, the sort target is ignored here.
     let is_usual = match request.sort_order() {
         SortOrder::None => true,
         SortOrder::Ascend => request.sort_target() == SortTarget::Key,
@@ -55,7 +56,7 @@ pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), ApiError> {
     if filters == [0; 4] { Ok(()) } else { Err(ApiError::STREAM_FILTERED) }
 }
 
-/// A key, and no value or lease beside the flag that says to keep the current one.
+/// Checks that a put has a key, and no value or lease together with the corresponding ignore flag.
 pub(crate) fn put(request: &pb::PutRequest) -> Result<(), ApiError> {
     key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -67,12 +68,13 @@ pub(crate) fn put(request: &pb::PutRequest) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// A key.
+/// Checks that a delete request has a key.
 pub(crate) fn delete(request: &pb::DeleteRangeRequest) -> Result<(), ApiError> {
     key(&request.key)
 }
 
-/// Every operation by itself, at most `ops_max` in a list, then that no key is written twice.
+/// Checks each operation, that no list has more than `ops_max` operations, and then that no key is
+/// written twice.
 pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), ApiError> {
     operations(request, ops_max)?;
     writes(&request.success)?;
@@ -80,7 +82,8 @@ pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), ApiErr
     Ok(())
 }
 
-/// `budget` is what is left for this level: a nested transaction has what its parents left over.
+/// Checks one nesting level. `budget` is the number of operations that the parent transactions have
+/// left.
 fn operations(request: &pb::TxnRequest, budget: usize) -> Result<(), ApiError> {
     let most = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = budget.checked_sub(most).ok_or(ApiError::TOO_MANY_OPS)?;
@@ -99,7 +102,7 @@ fn operations(request: &pb::TxnRequest, budget: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What a list of operations may write.
+/// The keys that a list of operations may write.
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
@@ -107,7 +110,7 @@ struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    /// Notes a put, unless this list puts or deletes the key already.
+    /// Records a put, or fails if this list already puts or deletes the key.
     fn put(&mut self, key: &'a [u8]) -> Result<(), ApiError> {
         if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(ApiError::DUPLICATE_KEY);
@@ -148,7 +151,7 @@ fn writes(ops: &[pb::RequestOp]) -> Result<Writes<'_>, ApiError> {
     Ok(all)
 }
 
-/// The most common list by far: one operation that cannot clash.
+/// Handles the most common case: a single operation, which cannot conflict.
 fn single(ops: &[pb::RequestOp]) -> Writes<'_> {
     let mut all = Writes::default();
     for op in ops {
@@ -159,12 +162,12 @@ fn single(ops: &[pb::RequestOp]) -> Writes<'_> {
     all
 }
 
-/// A set of key ranges; start → end, `None` is no end. Ranges may overlap, but none lies within
-/// another, so that ends grow with starts and one look decides.
+/// A set of key ranges, as a map from start to end. Ranges may overlap, but none contains another,
+/// so ends increase with starts and one lookup is enough.
 #[derive(Default)]
 struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
 
-/// Where a range ends: after a single key, before a key, or nowhere.
+/// The end of a range: inclusive, exclusive or unbounded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End<'a> {
     Including(&'a [u8]),
@@ -181,7 +184,7 @@ impl End<'_> {
         }
     }
 
-    /// Whether everything before `other` is before `self` too.
+    /// Returns whether `self` extends at least as far as `other`.
     fn reaches(self, other: Self) -> bool {
         match (self, other) {
             (Self::Never, _) => true,
@@ -219,7 +222,7 @@ impl<'a> Intervals<'a> {
         self.0.insert(start, end);
     }
 
-    /// The end of the last range that starts at or before `key`.
+    /// Returns the end of the last range that starts at or before `key`.
     fn last_from(&self, key: &[u8]) -> Option<End<'a>> {
         let upto = (Bound::Unbounded, Bound::Included(key));
         self.0.range::<[u8], _>(upto).next_back().map(|(_, end)| *end)
@@ -236,14 +239,15 @@ impl<'a> Intervals<'a> {
     }
 }
 
-/// Whether nothing in it can write: such a transaction skips the log. One with a nested
-/// transaction counts as writing, as in etcd.
+/// Returns whether a transaction is read-only and can skip the log. As in etcd, a nested
+/// transaction counts as a write.
 pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.all(|op| matches!(op.request, Some(Op::RequestRange(_))))
 }
 
-/// Whether all its reads may be stale: only then may a read-only transaction skip the barrier.
+/// Returns whether all reads are serializable, which lets a read-only transaction skip the read
+/// barrier.
 pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))

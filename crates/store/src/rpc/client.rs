@@ -1,5 +1,5 @@
-//! A client of the API, for the command line, the load generator and tests: one channel that goes
-//! to the first member that answers, and to another when that one is lost.
+//! An API client for the command line, the load generator and tests. It uses one channel to the
+//! first reachable member and fails over when that member is lost.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,81 +28,81 @@ use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 
-/// How long one member may take to be connected to before the next is tried.
+/// The connection timeout for one member, after which the next is tried.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// While it owes an answer, a silent member is asked whether it is there after this long …
+/// The idle time after which a member with outstanding requests is pinged.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// … and given up when it does not answer within this.
+/// The time to wait for a ping response before the connection is closed.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a member may take for a hash of all keys.
+/// The timeout for hashing all keys on a member.
 const HASH_LIMIT: Duration = Duration::from_secs(60);
 
 /// The files of a client certificate, all PEM.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
-    /// Certificates of the authority that signed the members' certificates.
+    /// The certificates of the CA that signed the members' certificates.
     pub ca: PathBuf,
-    /// The client's certificate, and those between it and the authority.
+    /// The client certificate and any intermediate certificates.
     pub cert: PathBuf,
     /// The client's private key.
     pub key: PathBuf,
 }
 
 impl TlsFiles {
-    /// Those of a client bundle, as `up` leaves one on the control machine: `ca.crt`, `client.crt` and
-    /// `client.key` in `dir`.
+    /// Returns the paths in a client bundle, which `up` writes on the control node: `ca.crt`,
+    /// `client.crt` and `client.key` in `dir`.
     pub fn in_bundle(dir: &Path) -> Self {
         let file = |name: &str| dir.join(name);
         Self { ca: file("ca.crt"), cert: file("client.crt"), key: file("client.key") }
     }
 }
 
-/// Why a client could not be made.
+/// A failure to create a client.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The list of endpoints is empty.
     #[error("no endpoint is given; give at least one as https://host:2379")]
     NoEndpoint,
-    /// An endpoint is not what it should be.
+    /// An endpoint is malformed.
     #[error("endpoint {0:?} is not http(s)://host:port")]
     BadEndpoint(String),
     /// An `https` endpoint without certificates.
-    #[error("endpoint {0:?} needs the certificate files of a client")]
+    #[error("endpoint {0:?} requires client certificate files")]
     NoTls(String),
     /// A certificate or key file cannot be used.
     #[error("{path}: {reason}")]
     BadFile {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the file cannot be used.
         reason: String,
     },
 }
 
-/// Clients of all services over one channel; cheap to clone. Messages of any size are taken.
+/// Clients for all services on one channel. Cheap to clone, and without a limit on response size.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Keys.
+    /// The KV service.
     pub kv: KvClient<Session>,
-    /// Watches.
+    /// The Watch service.
     pub watch: WatchClient<Session>,
-    /// Leases.
+    /// The Lease service.
     pub lease: LeaseClient<Session>,
-    /// Members.
+    /// The Cluster service, for members.
     pub cluster: ClusterClient<Session>,
-    /// Status, alarms, snapshots.
+    /// The Maintenance service, for status, alarms and snapshots.
     pub maintenance: MaintenanceClient<Session>,
-    /// Users and roles.
+    /// The Auth service, for users and roles.
     pub auth: AuthClient<Session>,
 }
 
 impl Client {
-    /// The hash of all keys at `revision`, or at the newest one when it is 0, and which revision that is. A
-    /// linearizable read first, so that the member has caught up with whatever was written before.
-    /// `None`: no answer within a minute.
+    /// Returns the revision and the hash of all keys at `revision`, or at the latest revision if it
+    /// is 0. A linearizable read first ensures that the member has applied all earlier writes.
+    /// Returns `None` if there is no response within a minute.
     pub async fn hash_at(&self, revision: i64) -> Option<Result<(i64, u32), tonic::Status>> {
         let asked = async {
             let request =
@@ -118,15 +118,15 @@ impl Client {
     }
 }
 
-/// Makes a client of the members at `endpoints` (`https://host:port`, `http://host:port`, or
-/// `host:port` with TLS when files are given). Connects with the first call, and again whenever the
-/// connection is lost.
+/// Creates a client for the members at `endpoints` (`https://host:port`, `http://host:port`, or
+/// `host:port`, which uses TLS if files are given). It connects on the first call and reconnects
+/// when the connection is lost.
 pub fn connect(endpoints: &[String], tls: Option<&TlsFiles>) -> Result<Client, ClientError> {
     connect_with(endpoints, tls.map(tls_config).transpose()?.map(Arc::new).as_ref(), None)
 }
 
-/// As [`connect`], with TLS that was set up elsewhere, whose ALPN protocol must be `h2`; the calls are
-/// those of `user`.
+/// Like [`connect`], but with an existing TLS configuration, whose ALPN protocol must be `h2`.
+/// Calls are made as `user`.
 pub fn connect_with(
     endpoints: &[String],
     config: Option<&Arc<ClientConfig>>,
@@ -135,7 +135,7 @@ pub fn connect_with(
     let targets =
         endpoints.iter().map(|text| Target::parse(text, config)).collect::<Result<Vec<_>, _>>()?;
     let first = targets.first().ok_or(ClientError::NoEndpoint)?;
-    // The scheme only names the protocol inside: TLS is the connector's affair.
+    // The scheme names only the inner protocol; the connector handles TLS.
     let uri = format!("http://{}:{}", bracketed(&first.host), first.port);
     let endpoint = Endpoint::from_shared(uri)
         .map_err(|_| ClientError::BadEndpoint(endpoints.join(",")))?
@@ -158,7 +158,7 @@ pub fn connect_with(
     })
 }
 
-/// TLS 1.2 or 1.3 with the client's certificate, trusting only the given authority.
+/// Builds a TLS 1.2 or 1.3 configuration with the client certificate that trusts only the given CA.
 fn tls_config(files: &TlsFiles) -> Result<ClientConfig, ClientError> {
     let bad = |path: &Path, reason: String| ClientError::BadFile { path: path.into(), reason };
     let certificates = |path: &Path| -> Result<Vec<CertificateDer<'static>>, ClientError> {
@@ -183,14 +183,14 @@ fn tls_config(files: &TlsFiles) -> Result<ClientConfig, ClientError> {
     Ok(config)
 }
 
-/// Where one member is.
+/// The address and TLS settings of one member.
 struct Target {
     host: String,
     port: u16,
     tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
-/// An IPv6 address as it stands in a URI.
+/// Wraps an IPv6 address in brackets for use in a URI.
 fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
@@ -236,12 +236,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for T {}
 /// Tries the members in turn.
 struct Dialer {
     targets: Vec<Target>,
-    /// The one that was connected to last.
+    /// The index of the most recently connected target.
     last: AtomicUsize,
 }
 
 impl Dialer {
-    /// A connection to the member that was used last, or else to the next that answers.
+    /// Connects to the most recently used member, or else to the next reachable one.
     async fn dial(&self) -> io::Result<Box<dyn Transport>> {
         let start = self.last.load(Ordering::Relaxed);
         let mut failure = io::Error::from(io::ErrorKind::NotFound);

@@ -11,32 +11,33 @@ use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use crate::store::types::{MemberId, MemberRecord};
 
-/// How long the status may be behind what is applied; a few milliseconds are usual.
+/// The maximum time to wait for the status to catch up with the applied index. It usually takes a
+/// few milliseconds.
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
 
-/// Cluster over a member.
+/// The Cluster service of a member.
 #[derive(Clone)]
 pub(crate) struct ClusterService(pub(crate) Member);
 
 impl ClusterService {
-    /// As in etcd, without a revision: membership is not part of the key space.
+    /// Returns a header without a revision, as etcd does: membership is not part of the key space.
     fn header(&self) -> pb::ResponseHeader {
         self.0.header(0)
     }
 
-    /// All members this one knows of.
+    /// Lists all members known to this member.
     fn members(&self) -> Vec<pb::Member> {
         let learners = self.0.status.borrow().learners.clone();
         messages(&learners, self.0.state.members())
     }
 
-    /// All members as of what is applied here. The status, which knows the learners, tells of that a
-    /// moment later: a member that was just promoted must not be listed as a learner.
+    /// Lists all members as of the applied index. Waits for the status, which identifies learners
+    /// and lags slightly, so that a newly promoted member is not listed as a learner.
     async fn members_applied(&self) -> Vec<pb::Member> {
         let records = self.0.state.members();
         let applied = self.0.state.applied_index();
         let mut status = self.0.status.clone();
-        // A member that is about to stop tells nothing more: what it told last is as good as it gets.
+        // A stopping member no longer updates its status, so use the last one.
         let _ = timeout(STATUS_LIMIT, status.wait_for(|now| now.applied_index >= applied)).await;
         let learners = self.0.status.borrow().learners.clone();
         messages(&learners, records)
@@ -68,12 +69,12 @@ impl ClusterService {
         let id = rand::random_range(1..=MemberId::MAX);
         let record = MemberRecord { id, peer_urls, ..MemberRecord::default() };
         self.0.consensus.member_add(record.clone(), !is_learner).await?;
-        // The change is made; that this member cannot see it yet is no reason to fail.
+        // The change is committed, so do not fail if this member cannot see it yet.
         let seen = self.0.barrier().await.is_ok();
         let mut members = self.members_applied().await;
         let added = pb::Member { is_learner, ..message(&[], record) };
         match members.iter_mut().find(|member| member.id == id) {
-            // A voter to be is a learner until it has caught up; the client asked for a voter.
+            // A new voter is a learner until it has caught up, but the client requested a voter.
             Some(member) => member.is_learner = is_learner,
             None if seen => return Err(ApiError::MEMBER_NOT_FOUND),
             None => members.push(added.clone()),
@@ -123,15 +124,15 @@ impl ClusterService {
         Ok(pb::MemberPromoteResponse { header: Some(self.header()), members })
     }
 
-    /// The members once this one has seen the change that was just made, if it can see it soon: a
-    /// member that removed itself cannot, and the change is made all the same.
+    /// Lists the members after a best-effort wait for the latest change. A member that removed
+    /// itself cannot see the change, although it was committed.
     async fn members_after_change(&self) -> Vec<pb::Member> {
         let _ = self.0.barrier().await;
         self.members_applied().await
     }
 }
 
-/// Members, by number.
+/// Converts member records to messages, sorted by ID.
 fn messages(learners: &[MemberId], records: Vec<MemberRecord>) -> Vec<pb::Member> {
     let mut members: Vec<_> = records.into_iter().map(|record| message(learners, record)).collect();
     members.sort_unstable_by_key(|member| member.id);
@@ -148,7 +149,8 @@ fn message(learners: &[MemberId], record: MemberRecord) -> pb::Member {
     }
 }
 
-/// At least one URL, each `http(s)://host:port` and no more (etcd `client/pkg/types/urls.go`).
+/// Checks that there is at least one URL and that each is exactly `http(s)://host:port` (etcd
+/// `client/pkg/types/urls.go`).
 fn urls(urls: &[String]) -> Result<(), ApiError> {
     let good = |url: &String| {
         let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));

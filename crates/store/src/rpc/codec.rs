@@ -1,5 +1,5 @@
-//! How messages lie in memory on their way: as prost writes them, in buffers of their size. tonic's own begin with
-//! 8 KiB for each direction of each call, and double until a message fits.
+//! A prost codec that sizes its buffers to the message. tonic's default buffers start at 8 KiB per
+//! call and direction, and double until the message fits.
 
 use std::marker::PhantomData;
 
@@ -8,17 +8,17 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// What a buffer has at first: most requests and answers are smaller.
+/// The initial buffer size. Most requests and responses are smaller.
 const BUFFER_BYTES: usize = 512;
 
-/// From so many bytes on what was encoded is handed on, though more is there to encode (tonic's own).
+/// The size at which encoded data is yielded even if more messages are ready (tonic's default).
 const YIELD_BYTES: usize = 32 * 1024;
 
 fn buffers() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
 }
 
-/// prost's codec, of little memory.
+/// A prost codec with small buffers.
 pub(crate) struct Lean<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Lean<T, U> {
@@ -46,7 +46,7 @@ where
     }
 }
 
-/// Makes room for a message before it is encoded.
+/// An encoder that reserves exactly the size of each message.
 pub(crate) struct Exact<T>(PhantomData<T>);
 
 impl<T: Message> Encoder for Exact<T> {
@@ -74,7 +74,7 @@ mod tests {
     use super::super::pb::mvccpb::KeyValue;
     use super::*;
 
-    /// What comes out of messages that were sent one after another.
+    /// Encodes the messages as one stream and decodes them again.
     async fn there_and_back<T>(messages: Vec<T>) -> Vec<T>
     where
         T: Message + Default + Clone + 'static,

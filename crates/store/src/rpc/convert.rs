@@ -1,7 +1,7 @@
-//! Messages to the store's words and back. Pure.
+//! Conversions between protobuf messages and store types. Performs no I/O.
 //!
-//! What is going to be stored is copied out of the buffer it was received in: a slice of that
-//! buffer would keep all of it alive, 8 KiB at least, for as long as the key lives.
+//! Data to be stored is copied out of its receive buffer, because a slice would keep the whole
+//! buffer, at least 8 KiB, alive for the lifetime of the key.
 
 use bytes::Bytes;
 
@@ -17,12 +17,12 @@ use authpb::permission::Type;
 use pb::request_op::Request as Op;
 use pb::response_op::Response as Answer;
 
-/// A header that stands inside a transaction's answer: only the revision is set there.
+/// Builds the header of a response inside a transaction, in which only the revision is set.
 fn inner_header(revision: i64) -> pb::ResponseHeader {
     pb::ResponseHeader { revision, ..Default::default() }
 }
 
-/// A key with its value, as etcd writes it.
+/// Converts a key-value pair to its etcd message.
 pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,
@@ -50,7 +50,8 @@ pub(crate) fn event(event: Event) -> mvccpb::Event {
     }
 }
 
-/// A checked range; sort options that [`super::check::range`] refuses count as the default.
+/// Converts a validated range request. Sort options that [`super::check::range`] rejects are
+/// treated as the default.
 pub(crate) fn range(request: pb::RangeRequest) -> RangeQuery {
     use pb::range_request as r;
     let target = match request.sort_target() {
@@ -121,7 +122,7 @@ pub(crate) fn delete_response(
     }
 }
 
-/// A transaction that [`super::check::txn`] let pass.
+/// Converts a transaction that passed [`super::check::txn`].
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<Txn, ApiError> {
     Ok(Txn {
         compare: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
@@ -141,8 +142,8 @@ fn operations(ops: Vec<pb::RequestOp>) -> Result<Vec<TxnOp>, ApiError> {
     ops.into_iter().map(convert).collect()
 }
 
-/// The target says which field is compared; a value given for another field counts as zero, as in
-/// etcd. An unknown operator or target, on which etcd says nothing, is refused.
+/// Converts a comparison. The target selects the field; as in etcd, a value given for another field
+/// counts as zero. An unknown operator or target, which etcd does not report, is rejected.
 fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
     use pb::compare as c;
     let unknown = |_| ApiError::INVALID_COMPARE;
@@ -205,7 +206,7 @@ pub(crate) fn txn_response(
     }
 }
 
-/// What a role may do; nothing for one of no known kind.
+/// Converts a permission message. Returns `None` for an unknown permission type.
 pub fn permission(given: authpb::Permission) -> Option<Permission> {
     let access = match Type::try_from(given.perm_type).ok()? {
         Type::Read => Access::Read,
@@ -215,7 +216,7 @@ pub fn permission(given: authpb::Permission) -> Option<Permission> {
     Some(Permission { access, range: KeyRange { key: given.key, end: given.range_end } })
 }
 
-/// A permission, as etcd writes it.
+/// Converts a permission to its etcd message.
 pub fn permission_message(permission: &Permission) -> authpb::Permission {
     let kind = match permission.access {
         Access::Read => Type::Read,
@@ -236,7 +237,7 @@ pub(crate) fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
     }
 }
 
-/// The alarm that a number of etcd's stands for; `None` for none.
+/// Converts an etcd alarm type. Returns `None` for `AlarmType::None`.
 pub fn alarm_kind(kind: pb::AlarmType) -> Option<AlarmKind> {
     match kind {
         pb::AlarmType::None => None,
@@ -245,7 +246,7 @@ pub fn alarm_kind(kind: pb::AlarmType) -> Option<AlarmKind> {
     }
 }
 
-/// An alarm with its member, as etcd writes it.
+/// Converts a member's alarm to its etcd message.
 pub fn alarm_member((member_id, kind): (MemberId, AlarmKind)) -> pb::AlarmMember {
     pb::AlarmMember { member_id, alarm: alarm_type(kind).into() }
 }

@@ -1,15 +1,15 @@
-//! The time that a client gives a call (`grpc-timeout`, over JSON `Grpc-Timeout`): when it is over
-//! the client is told so, and nothing more is done for the call.
+//! Client deadlines (`grpc-timeout`, or `Grpc-Timeout` for JSON). When a deadline passes, the call
+//! is cancelled and the client gets an error.
 //!
-//! For answers that are one message. A stream that has begun is the client's to end.
+//! This applies only to unary responses. Once a stream has started, the client must end it.
 
 use std::time::Duration;
 
 use http::HeaderMap;
 use tonic::Status;
 
-/// How long the client waits; `None` when it did not say, or not in the form of gRPC: up to eight
-/// digits and a unit (`H`, `M`, `S`, `m`, `u`, `n`).
+/// Parses the client's timeout. Returns `None` if it is absent or not in the gRPC format: up to
+/// eight digits and a unit (`H`, `M`, `S`, `m`, `u`, `n`).
 pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     let given = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = given.split_at_checked(given.len().checked_sub(1)?)?;
@@ -28,7 +28,7 @@ pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-/// What a client is told whose time is over, in Go's words.
+/// Returns the error for an exceeded deadline, with Go's message.
 pub(super) fn exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }

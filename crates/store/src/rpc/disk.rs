@@ -1,4 +1,4 @@
-//! What the Maintenance service asks of this member's disk. All else it reads is in memory.
+//! The disk operations that the Maintenance service needs. All its other data is in memory.
 
 use std::fs::File;
 use std::io;
@@ -7,12 +7,13 @@ use futures::future::BoxFuture;
 
 /// The files of this member.
 pub trait Disk: Send + Sync + 'static {
-    /// How many bytes the checkpoint of the state takes, as far as it is known.
+    /// Returns the size of the checkpoint in bytes, if known.
     fn size(&self) -> Option<u64>;
 
-    /// Writes the checkpoint afresh, which gives space of deleted records back to the file system.
+    /// Rewrites the checkpoint, returning the space of deleted records to the file system.
     fn defragment(&self) -> BoxFuture<'_, io::Result<()>>;
 
-    /// A snapshot file of the state as it is now, open at its start; it may have no name.
+    /// Returns a snapshot file of the current state, positioned at its start. The file may be
+    /// unlinked.
     fn snapshot(&self) -> BoxFuture<'_, io::Result<File>>;
 }

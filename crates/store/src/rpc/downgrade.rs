@@ -1,8 +1,8 @@
-//! Downgrades, as far as they can be meant here: whether a version is one to go back to, and a
-//! record, the same on all members, that a downgrade is under way.
+//! The downgrade API: validates the target version and keeps a replicated record that a downgrade
+//! is in progress.
 //!
-//! Nothing is changed for it: a release writes one format. What is checked, and in which order, is
-//! etcd's (`server/etcdserver/v3_server.go`).
+//! A downgrade changes no data, because a release writes only one format. The checks and their
+//! order are etcd's (`server/etcdserver/v3_server.go`).
 
 use bytes::Bytes;
 use tonic::Request;
@@ -15,10 +15,10 @@ use super::pb::etcdserverpb as pb;
 use crate::store::types::{Caller, Command, Reply};
 use pb::downgrade_request::DowngradeAction as Action;
 
-/// The record: it holds the version to go back to, and is there while a downgrade is under way.
+/// The system record that holds the target version while a downgrade is in progress.
 const RECORD: &str = "etcd/downgrade";
 
-/// A version without its last number, as clusters have it.
+/// A cluster version: major and minor, without the patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Version {
     major: u64,
@@ -26,7 +26,7 @@ struct Version {
 }
 
 impl Version {
-    /// `3.4.0`, or `3.4` for it; with what semantic versions may have behind (etcd's
+    /// Parses `3.4.0` or its short form `3.4`, with optional semver suffixes (etcd's
     /// `convertToClusterVersion`).
     fn parse(text: &str) -> Option<Self> {
         Self::parse_full(text).or_else(|| Self::parse_full(&format!("{text}.0")))
@@ -47,7 +47,7 @@ impl Version {
         (is_word(build) && is_word(release)).then_some(Self { major, minor })
     }
 
-    /// What a cluster of this version may go back to.
+    /// Returns the version that a cluster of this version can downgrade to.
     fn before(self) -> Option<Self> {
         Some(Self { minor: self.minor.checked_sub(1)?, ..self })
     }
@@ -59,13 +59,13 @@ impl std::fmt::Display for Version {
     }
 }
 
-/// The version of the cluster, as etcd has it: that of its members without their last number.
+/// Returns the cluster version as etcd reports it: the members' version with patch number 0.
 pub(crate) fn cluster_version() -> String {
     Version::parse(ETCD_API_VERSION).map(|version| version.to_string()).unwrap_or_default()
 }
 
 impl Member {
-    /// Answers a request about a downgrade.
+    /// Handles a downgrade request.
     pub(crate) async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
@@ -81,7 +81,8 @@ impl Member {
                 self.set(caller, None, Some(target.to_string().into())).await?;
                 tracing::warn!(
                     %target,
-                    "a downgrade was enabled: it is recorded, and changes nothing of this member"
+                    "downgrade enabled: it is only recorded and does not change this \
+                         member's data"
                 );
             }
             Ok(Action::Cancel) => {
@@ -94,7 +95,7 @@ impl Member {
         Ok(pb::DowngradeResponse { header: Some(self.header_now()), version: cluster_version() })
     }
 
-    /// Whether one is under way, and to which version.
+    /// Returns whether a downgrade is in progress, and its target version.
     pub(crate) fn downgrade_info(&self) -> pb::DowngradeInfo {
         let target = self.state.system(RECORD);
         pb::DowngradeInfo {
@@ -105,7 +106,8 @@ impl Member {
         }
     }
 
-    /// The version that is meant, if the cluster can go back to it and is not on its way already.
+    /// Parses the target version, and checks that it is a valid target and that no downgrade is in
+    /// progress.
     async fn validate(&self, text: &str) -> Result<Version, ApiError> {
         let target = Version::parse(text).ok_or(ApiError::DOWNGRADE_FORMAT)?;
         self.barrier().await?;
@@ -118,7 +120,7 @@ impl Member {
         }
     }
 
-    /// Changes the record from what was read to another, unless somebody else was faster.
+    /// Compares and swaps the downgrade record. Fails if it was changed concurrently.
     async fn set(
         &self,
         caller: Option<Caller>,

@@ -17,7 +17,7 @@ use super::recipe::{
 };
 use pb::request_op::Request as Op;
 
-/// Election over a member.
+/// The Election service of a member.
 #[derive(Clone)]
 pub(crate) struct ElectionService(Member);
 
@@ -49,7 +49,7 @@ impl ElectionService {
         let standing = first_read(&answer, 0).filter(|_| !answer.succeeded);
         let rev = standing.map_or(revision(answer.header.as_ref()), |kv| kv.create_revision);
         let leader = election::LeaderKey { name, key: own, rev, lease };
-        // Who stands already may have another value by now.
+        // An existing candidate may now be campaigning with a different value.
         if standing.is_some_and(|kv| kv.value != value) {
             proclaim(&recipe, &leader, value).await?;
         }
@@ -76,12 +76,12 @@ async fn proclaim(
     if answer.succeeded { Ok(answer.header) } else { Err(Status::unknown("election: not leader")) }
 }
 
-/// The key that shows who leads; without it nothing can be done in a leader's name.
+/// Returns the leader key of a request, which is required to act as the leader.
 fn given(leader: Option<election::LeaderKey>) -> Result<election::LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-/// Who leads, and from which revision on to look for changes.
+/// The state of an `Observe` stream: the current leader, its watch and pending responses.
 struct Observed {
     recipe: Recipe,
     prefix: Bytes,
@@ -90,7 +90,7 @@ struct Observed {
 }
 
 impl Observed {
-    /// The next leader, or value of the leader.
+    /// Returns the next leader, or the next value of the current leader.
     async fn next(&mut self) -> Result<election::LeaderResponse, Status> {
         loop {
             if let Some(response) = self.ready.pop() {
@@ -109,7 +109,7 @@ impl Observed {
         }
     }
 
-    /// Waits for a leader, and begins to watch it.
+    /// Waits for a leader and starts watching its key.
     async fn find(&mut self) -> Result<election::LeaderResponse, Status> {
         let found = self.recipe.range(first_created(&self.prefix)).await?;
         let mut header = found.header.unwrap_or_default();

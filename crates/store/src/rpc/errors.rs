@@ -1,6 +1,7 @@
-//! Every refusal a client can see: gRPC code and text, exactly as etcd's.
+//! All errors that a client can see, with exactly etcd's gRPC codes and messages.
 //!
-//! Clients compare the whole text (etcd `api/v3rpc/rpctypes/error.go`), so both are a contract.
+//! Clients compare the full message (etcd `api/v3rpc/rpctypes/error.go`), so both are part of the
+//! API.
 
 use tonic::{Code, Status};
 
@@ -8,12 +9,12 @@ use crate::raft::api::ConsensusError;
 use crate::store::auth::AuthError;
 use crate::store::types::StoreError;
 
-/// A refusal: its code and its text.
+/// An API error: a gRPC code and a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApiError(pub(crate) Code, pub(crate) &'static str);
 
 impl ApiError {
-    /// What a client prints of it.
+    /// Returns the error message.
     pub fn text(self) -> &'static str {
         self.1
     }
@@ -93,16 +94,17 @@ table! {
 }
 
 impl ApiError {
-    /// This member has only the public key of tokens. Without a code of its own in etcd.
+    /// This member has only the public key for tokens. etcd assigns no specific code to this error.
     pub(crate) const VERIFY_ONLY: Self =
         Self(Code::Unknown, "auth: token signing attempted with verify-only key");
-    /// A range in pieces comes in the order of keys only. Without etcd's usual beginning, as the next.
+    /// A streamed range supports only key order. Like the next error, this one has no `etcdserver:`
+    /// prefix.
     pub(crate) const STREAM_SORTED: Self =
         Self(Code::Unimplemented, "RangeStream does not support custom sort orders");
-    /// Nor is it cut by revisions.
+    /// A streamed range does not support revision filters.
     pub(crate) const STREAM_FILTERED: Self =
         Self(Code::Unimplemented, "RangeStream does not support revision filters");
-    /// A key that was good at the start does not sign.
+    /// Signing failed with a key that was valid at startup.
     pub(crate) const UNSIGNED: Self = Self(Code::Unknown, "auth: failed to sign a JWT token");
 }
 
@@ -143,7 +145,7 @@ impl From<AuthError> for ApiError {
             AuthError::RoleNotFound => Self::ROLE_NOT_FOUND,
             AuthError::RoleEmpty => Self::ROLE_EMPTY,
             AuthError::Failed => Self::AUTH_FAILED,
-            // The only one that etcd gives no code of its own.
+            // The only auth error to which etcd assigns no specific code.
             AuthError::NoPassword => Self(
                 Code::Unknown,
                 "auth: authentication failed, password was given for no password user",

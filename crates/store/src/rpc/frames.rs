@@ -1,12 +1,12 @@
-//! The frames of an HTTP/2 connection (RFC 9113, section 4.1), found by their heads in bytes that come
-//! in pieces. Knows nothing of what frames hold.
+//! An incremental parser for HTTP/2 frame headers (RFC 9113, section 4.1). It ignores frame
+//! payloads.
 
-/// How a client of HTTP/2 begins (RFC 9113, section 3.4).
+/// The HTTP/2 client connection preface (RFC 9113, section 3.4).
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Bytes of a frame's head: length (3), kind, flags, stream (4).
+/// The size of a frame header: length (3), type, flags, stream (4).
 const HEAD_BYTES: usize = 9;
 
-/// Kinds of frames (RFC 9113, section 6).
+/// Frame types (RFC 9113, section 6).
 pub(super) mod kind {
     pub(in crate::rpc) const DATA: u8 = 0;
     pub(in crate::rpc) const HEADERS: u8 = 1;
@@ -18,7 +18,7 @@ pub(super) mod kind {
 /// `END_STREAM` of data and headers, `ACK` of a ping.
 pub(super) const FLAG_LOWEST: u8 = 1;
 
-/// What the head of a frame says.
+/// A parsed frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) kind: u8,
@@ -26,23 +26,23 @@ pub(super) struct Head {
     pub(super) stream: u32,
 }
 
-/// The frames of one direction, found in bytes that come in pieces of any size.
+/// Finds the frames of one direction in input that arrives in chunks of any size.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
     head: [u8; HEAD_BYTES],
-    /// Bytes of the head that are there.
+    /// The number of header bytes received so far.
     have: usize,
-    /// Bytes to pass over until the next head.
+    /// The number of bytes to skip before the next header.
     skip: usize,
 }
 
 impl Frames {
-    /// Whether the next byte begins a frame.
+    /// Returns whether the next byte starts a frame.
     pub(super) fn at_boundary(&self) -> bool {
         self.have == 0 && self.skip == 0
     }
 
-    /// Takes the next bytes, and gives each head once it is whole.
+    /// Consumes the next bytes and calls `each` for every complete header.
     pub(super) fn take(&mut self, mut bytes: &[u8], mut each: impl FnMut(Head)) {
         while !bytes.is_empty() {
             if self.skip > 0 {

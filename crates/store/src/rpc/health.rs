@@ -1,5 +1,5 @@
-//! The standard gRPC health service. As in etcd the whole server is one service named `""`, and it
-//! serves as long as it runs: whether the cluster does is asked over HTTP (`/readyz`).
+//! The standard gRPC health service. As in etcd, the whole server is one service named `""` that is
+//! serving as long as it runs. Cluster health is reported over HTTP (`/readyz`).
 
 use futures::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
@@ -8,7 +8,7 @@ use super::member::Member;
 use super::pb::grpc::health::v1 as pb;
 use pb::health_check_response::ServingStatus;
 
-/// Health over a member.
+/// The Health service of a member.
 #[derive(Clone)]
 pub(crate) struct HealthService(pub(crate) Member);
 

@@ -1,4 +1,4 @@
-//! What is asked over plain HTTP: health, readiness, version and metrics, with etcd's paths, bodies
+//! The plain HTTP endpoints for health, readiness, version and metrics, with etcd's paths, bodies
 //! and status codes (etcd `server/etcdserver/api/etcdhttp`).
 
 use std::fmt::Write;
@@ -17,12 +17,12 @@ use super::errors::ApiError;
 use super::member::Member;
 use crate::store::types::{AlarmKind, KeyRange, RangeQuery};
 
-/// Routes over a member.
+/// Returns the HTTP routes of a member.
 pub(crate) fn router(member: Member) -> Router {
     observation(member)
 }
 
-/// Routes that show how the member is, and nothing of what it holds.
+/// Returns the monitoring routes, which expose no stored data.
 pub(crate) fn observation(member: Member) -> Router {
     let router = Router::new()
         .route("/health", only(get(health)))
@@ -32,7 +32,7 @@ pub(crate) fn observation(member: Member) -> Router {
     probes(probes(router, "livez", &LIVEZ), "readyz", &READYZ).with_state(member)
 }
 
-/// Refuses every method but GET, HEAD too, as etcd does.
+/// Rejects every method except GET, including HEAD, as etcd does.
 fn only(get: MethodRouter<Member>) -> MethodRouter<Member> {
     let refused = async || {
         let headers = [(header::ALLOW, "GET"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
@@ -41,7 +41,7 @@ fn only(get: MethodRouter<Member>) -> MethodRouter<Member> {
     get.head(refused).fallback(refused)
 }
 
-/// A path for all checks, and below it one for each.
+/// Adds a route that runs all checks, and one route below it for each check.
 fn probes(router: Router<Member>, page: &'static str, all: &'static [Check]) -> Router<Member> {
     let every = get(async move |State(member): State<Member>, RawQuery(query)| {
         checks(&member, page, all, query).await
@@ -54,7 +54,7 @@ fn probes(router: Router<Member>, page: &'static str, all: &'static [Check]) -> 
     })
 }
 
-/// A thing that is checked by itself.
+/// An individual health check.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
     DataCorruption,
@@ -96,7 +96,7 @@ impl Check {
     }
 }
 
-/// A read of no key, as a client would make it. Gives up after etcd's request time-out.
+/// Reads a dummy key as a client would. Gives up after etcd's request timeout.
 async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     let text = |error: ApiError| error.text().to_owned();
     if !serializable {
@@ -110,7 +110,8 @@ async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// The values of one parameter of a query. Names and values here never need percent-encoding.
+/// Returns the values of a query parameter. The names and values used here never need
+/// percent-encoding.
 fn parameter<'a>(query: Option<&'a str>, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = query.unwrap_or("").split('&');
     pairs.filter_map(move |pair| {
@@ -138,7 +139,7 @@ async fn health(State(member): State<Member>, RawQuery(query): RawQuery) -> Resp
     match reason {
         Ok(()) => {
             member.metrics.health_success.inc();
-            // etcd sends this body without naming its type; Go then says plain text.
+            // etcd sets no content type for this body, so Go reports plain text.
             let body = json!({ "health": "true", "reason": "" }).to_string();
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
         }
@@ -149,7 +150,7 @@ async fn health(State(member): State<Member>, RawQuery(query): RawQuery) -> Resp
     }
 }
 
-/// 503 with a line of text, as Go's `http.Error` writes it.
+/// Builds a 503 response with one line of text, like Go's `http.Error`.
 fn unavailable(body: String) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
@@ -158,7 +159,7 @@ fn unavailable(body: String) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, headers, body + "\n").into_response()
 }
 
-/// Runs all checks but those that `?exclude=` names.
+/// Runs all checks except those named in `?exclude=`.
 async fn checks(member: &Member, page: &str, all: &[Check], query: Option<String>) -> Response {
     let query = query.as_deref();
     let excluded = |check: &Check| parameter(query, "exclude").any(|name| name == check.name());

@@ -12,10 +12,11 @@ use super::{check, convert};
 use crate::store::state::{Part, Reading};
 use crate::store::types::{Caller, Command, RangeQuery, RangeResult, Reply, SortTarget};
 
-/// How many forgotten changes a physical compaction gives back before it lets others work.
+/// The number of compacted versions that a physical compaction frees before yielding to other
+/// tasks.
 const TRIM_STEP: usize = 1000;
 
-/// KV over a member.
+/// The KV service of a member.
 #[derive(Clone)]
 pub(crate) struct KvService(pub(crate) Member);
 
@@ -42,7 +43,7 @@ impl KvService {
         Ok(convert::range_response(result, header))
     }
 
-    /// Begins to read a range that is sent in pieces.
+    /// Starts reading a range that is streamed in chunks.
     async fn reading(&self, request: Request<pb::RangeRequest>) -> Result<Pieces, ApiError> {
         self.0.admit(request.metadata(), On::Voters)?;
         let credentials = Credentials::of(&request);
@@ -136,7 +137,7 @@ impl KvService {
     }
 }
 
-/// A range on its way to a client.
+/// The state of a streamed range response.
 struct Pieces {
     member: Member,
     caller: Option<Caller>,
@@ -144,7 +145,8 @@ struct Pieces {
 }
 
 impl Pieces {
-    /// The next message; the last alone has header and count. Merged they are the answer of `Range`.
+    /// Returns the next message. Only the last has a header and a count; merged, the messages equal
+    /// the `Range` response.
     fn next(&mut self) -> Result<Option<pb::RangeStreamResponse>, ApiError> {
         self.member.permit_still(self.caller.as_ref())?;
         let answer = match self.reading.next_part()? {
@@ -160,7 +162,8 @@ impl Pieces {
         Ok(Some(pb::RangeStreamResponse { range_response: Some(answer) }))
     }
 
-    /// What is sent, counted; `None` at its end. After a refusal comes nothing more.
+    /// Returns the next message and updates the metrics, or returns `None` at the end. An error
+    /// ends the stream.
     fn send(&mut self) -> Option<Result<pb::RangeStreamResponse, Status>> {
         let next = self.next();
         let metrics = &self.member.metrics;

@@ -13,10 +13,11 @@ use super::pb::etcdserverpb as pb;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::store::types::{Caller, Command, LeaseId, Reply};
 
-/// How often another number is drawn when the drawn one is taken. One in 2^63 is.
+/// The maximum number of attempts to pick an unused random lease ID. Two IDs collide with a
+/// probability of 1 in 2^63.
 const DRAWS_MAX: usize = 3;
 
-/// Lease over a member.
+/// The Lease service of a member.
 #[derive(Clone)]
 pub(crate) struct LeaseService(pub(crate) Member);
 
@@ -49,8 +50,8 @@ impl LeaseService {
         }
     }
 
-    /// In seconds: one and a half election time-outs rounded up (etcd `server/etcdserver/server.go`,
-    /// `minTTL`), so that a lease outlives an election.
+    /// Returns the minimum TTL in seconds: 1.5 election timeouts, rounded up (etcd
+    /// `server/etcdserver/server.go`, `minTTL`), so that a lease outlives an election.
     fn shortest_ttl(&self) -> i64 {
         let milliseconds = self.0.settings.election_timeout.as_millis() * 3 / 2;
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(LEASE_TTL_SECONDS_MAX)
@@ -62,7 +63,8 @@ impl LeaseService {
     ) -> Result<pb::LeaseRevokeResponse, ApiError> {
         self.0.admit(request.metadata(), On::Voters)?;
         let caller = self.0.caller(&request).await?;
-        // Named even when it is nobody: what has no caller is the cluster's own doing.
+        // Attach a caller even if anonymous, because a command without one counts as internal to
+        // the cluster.
         let nobody = || Caller { user: String::new(), revision: 0 };
         let caller = self.0.state.auth_enabled().then(|| caller.unwrap_or_else(nobody));
         let id = request.into_inner().id;
@@ -116,7 +118,7 @@ impl LeaseService {
         })
     }
 
-    /// Answers renewals, over gRPC or not.
+    /// Serves a keep-alive stream for gRPC or the gateway.
     pub(crate) fn renewals(
         &self,
         request: Request<Requests>,
@@ -133,12 +135,13 @@ impl LeaseService {
     }
 }
 
-/// A positive number that no other lease is likely to have.
+/// Returns a random positive lease ID.
 fn random_id() -> LeaseId {
     rand::random_range(1..=LeaseId::MAX)
 }
 
-/// One renewal. The header is taken before it, as a client may rely on the lease from then on.
+/// Renews one lease. The header is taken first, because a client may rely on the lease from that
+/// revision on.
 async fn renew(
     member: &Member,
     credentials: &Credentials,
@@ -151,10 +154,10 @@ async fn renew(
     Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
 }
 
-/// What a client wants renewed, in order.
+/// A client's stream of keep-alive requests.
 pub(crate) type Requests = BoxStream<'static, Result<pb::LeaseKeepAliveRequest, Status>>;
 
-/// What a stream of renewals holds.
+/// The state of a keep-alive stream.
 struct KeepAlive {
     member: Member,
     credentials: Credentials,
@@ -165,7 +168,7 @@ struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Answers the next request; `None` when the client sends no more.
+    /// Handles the next request. Returns `None` when the client has finished sending.
     async fn next(&mut self) -> Option<Result<pb::LeaseKeepAliveResponse, Status>> {
         if self.over {
             return None;

@@ -11,7 +11,7 @@ use super::recipe::{
 };
 use pb::request_op::Request as Op;
 
-/// Lock over a member.
+/// The Lock service of a member.
 #[derive(Clone)]
 pub(crate) struct LockService(Member);
 

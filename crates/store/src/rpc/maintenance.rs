@@ -21,14 +21,14 @@ use crate::store::mvcc::KeyHash;
 use crate::store::types::{AlarmKind, Command, MemberId, Reply};
 use pb::alarm_request::AlarmAction;
 
-/// How much of a snapshot one message carries, in bytes.
+/// The number of snapshot bytes per message.
 const SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;
 
-/// etcd's tools know a snapshot with a checksum at its end by its size: a multiple of this plus the
-/// checksum (etcd `etcdutl/snapshot/v3_snapshot.go`, `hasChecksum`).
+/// etcd's tools recognize a snapshot with a trailing checksum by its size: a multiple of this value
+/// plus the checksum (etcd `etcdutl/snapshot/v3_snapshot.go`, `hasChecksum`).
 const SNAPSHOT_ALIGN_BYTES: u64 = 512;
 
-/// Maintenance over a member.
+/// The Maintenance service of a member.
 #[derive(Clone)]
 pub(crate) struct MaintenanceService(pub(crate) Member);
 
@@ -43,7 +43,7 @@ impl MaintenanceService {
         let size = self.0.size();
         let no_leader = status.leader.is_none().then(|| ApiError::NO_LEADER.1.to_owned());
         let alarms = self.0.state.alarms();
-        // As Go prints the message, with the space at its end.
+        // Match Go's formatting of the message, including the trailing space.
         let alarms = alarms.iter().map(|(member, kind)| {
             format!("memberID:{member} alarm:{} ", alarm_type(*kind).as_str_name())
         });
@@ -91,7 +91,8 @@ impl MaintenanceService {
         })
     }
 
-    /// Answers with the alarm that was raised or cleared, if it was.
+    /// Raises or clears an alarm and returns it. Returns an empty list when clearing an inactive
+    /// alarm.
     async fn set_alarm(
         &self,
         action: AlarmAction,
@@ -115,11 +116,11 @@ impl MaintenanceService {
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         let _under_way = self.0.metrics.asked.defragment();
         self.0.disk.defragment().await.map_err(|error| failed("defragment", &error))?;
-        // Etcd sends no header here, and none when the leader moves.
+        // etcd sends no header here or for a leader transfer.
         Ok(pb::DefragmentResponse { header: None })
     }
 
-    /// Off the runtime's threads: a hash walks through all history.
+    /// Computes a hash on a blocking thread, because it scans the whole history.
     async fn hash_of<T>(
         &self,
         request: Request<T>,
@@ -132,7 +133,7 @@ impl MaintenanceService {
         let timer = seconds.start_timer();
         let hash = tokio::task::spawn_blocking(move || state.hash_kv(revision)).await;
         drop(timer);
-        // It can only have been cut off by the runtime's end.
+        // The task can be cancelled only by runtime shutdown.
         Ok(hash.map_err(|_| ApiError::STOPPED)??)
     }
 
@@ -188,7 +189,7 @@ impl MaintenanceService {
     }
 }
 
-/// A failure of this member's own disk.
+/// Logs a local disk error and converts it to a status.
 fn failed(what: &str, error: &io::Error) -> Status {
     tracing::error!(%error, "cannot {what}");
     Status::internal(format!("etcdserver: cannot {what}: {error}"))
@@ -198,17 +199,18 @@ fn number(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// A snapshot on its way to a client: the file, zeros up to a round size, then the SHA-256 of both.
+/// The state of a snapshot stream, which sends the file, zero padding, and then the SHA-256 of
+/// both.
 struct Sending {
     member: Member,
     file: tokio::fs::File,
-    /// Bytes of the file that are left.
+    /// The number of file bytes left to send.
     left: u64,
-    /// Zeros that follow.
+    /// The number of padding bytes that follow the file.
     padding: u64,
     hash: Sha256,
     over: bool,
-    /// Runs until this is dropped.
+    /// Records the duration of the stream when dropped.
     _timer: HistogramTimer,
 }
 
@@ -221,7 +223,7 @@ impl Sending {
         Ok(Self { member, file, left, padding, hash, over: false, _timer: timer })
     }
 
-    /// The next piece of the body, `None` at its end.
+    /// Returns the next chunk of the body, or `None` at its end.
     async fn piece(&mut self) -> io::Result<Option<Bytes>> {
         if self.left > 0 {
             let mut buffer = BytesMut::with_capacity(SNAPSHOT_CHUNK_BYTES);

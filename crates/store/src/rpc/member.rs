@@ -1,4 +1,4 @@
-//! The member as its services see it: consensus, state, identity, settings and counters.
+//! The per-member context shared by all services: consensus, state, identity, settings and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,38 +20,38 @@ use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
 use crate::store::state::{Size, State};
 use crate::store::types::{AlarmKind, ClusterId, Command, MemberId, Reply, Revision};
 
-/// Who this member is.
+/// The cluster ID and member ID of this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster's number.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// This member's number.
+    /// The ID of this member.
     pub member: MemberId,
 }
 
-/// Election time-outs in a row without a leader, until streams that need one are ended (etcd
-/// `server/etcdserver/api/v3rpc/interceptor.go`, `maxNoLeaderCnt`).
+/// The number of consecutive election timeouts without a leader after which streams that require
+/// one are ended (etcd `server/etcdserver/api/v3rpc/interceptor.go`, `maxNoLeaderCnt`).
 const LEADERLESS_CHECKS_MAX: u32 = 3;
 
-/// How often a member looks whether its disk is full.
+/// The interval between checks for low disk space.
 const SPACE_PACE: Duration = Duration::from_millis(500);
 
-/// What may be set of the API.
+/// The settings of the API server.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The election time-out of consensus: shortest lease and patience without a leader follow
-    /// from it.
+    /// The Raft election timeout. It determines the minimum lease TTL and how long to wait without
+    /// a leader.
     pub election_timeout: Duration,
-    /// How often a watcher that asked for it hears that nothing happened.
+    /// The interval between progress notifications for idle watchers that requested them.
     pub progress_notify_interval: Duration,
-    /// The space quota, in bytes, as `Status` tells it.
+    /// The space quota in bytes, as reported by `Status`.
     pub quota_bytes: u64,
-    /// How much clients may ask at once.
+    /// The limits on client requests.
     pub limits: Limits,
 }
 
 impl Default for Settings {
-    /// etcd's defaults.
+    /// Returns etcd's defaults.
     fn default() -> Self {
         Self {
             election_timeout: Duration::from_secs(1),
@@ -62,7 +62,7 @@ impl Default for Settings {
     }
 }
 
-/// All that a service needs; cheap to clone.
+/// The context that every service needs. Cheap to clone.
 #[derive(Clone)]
 pub struct Member {
     pub(crate) consensus: Arc<dyn Consensus>,
@@ -76,14 +76,14 @@ pub struct Member {
     pub(crate) login: Login,
     pub(crate) tokens: Tokens,
     pub(super) token_use: Arc<TokenUse>,
-    /// Cancelled when the server stops: streams end then.
+    /// Cancelled when the server stops, which ends all streams.
     pub(crate) stop: CancellationToken,
-    /// Whether there has been no leader for so long that streams that need one are ended.
+    /// Whether the member has been without a leader long enough to end streams that require one.
     leaderless: Arc<watch::Sender<bool>>,
 }
 
 impl Member {
-    /// A member whose services answer from `state` and change things through `consensus`.
+    /// Creates a member whose services read from `state` and write through `consensus`.
     pub fn new(
         consensus: Arc<dyn Consensus>,
         state: Arc<State>,
@@ -113,22 +113,22 @@ impl Member {
         }
     }
 
-    /// Lets in over plain HTTP whom `access` names, instead of everyone.
+    /// Restricts plain HTTP access to the hosts and origins in `access`. The default allows all.
     pub fn with_access(self, access: Access) -> Self {
         Self { access: Arc::new(access), ..self }
     }
 
-    /// Lets users log in as `login` says, instead of as by default.
+    /// Overrides the default authentication settings.
     pub fn with_login(self, login: Login) -> Self {
         Self { login, ..self }
     }
 
-    /// Gives those who log in `tokens`, instead of simple ones.
+    /// Sets the kind of token issued at login. The default is simple tokens.
     pub fn with_tokens(self, tokens: Tokens) -> Self {
         Self { tokens, ..self }
     }
 
-    /// A header with everything, at this revision of the store.
+    /// Builds a full response header for the given revision.
     pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.identity.cluster,
@@ -138,13 +138,13 @@ impl Member {
         }
     }
 
-    /// A header at the store's current revision.
+    /// Builds a response header for the current revision.
     pub(crate) fn header_now(&self) -> ResponseHeader {
         self.header(self.state.revision())
     }
 
-    /// Refuses what a learner does not serve, and a call that asks for a leader when there is none
-    /// (etcd `server/etcdserver/api/v3rpc/interceptor.go`).
+    /// Rejects calls that a learner does not serve, and calls that require a leader when there is
+    /// none (etcd `server/etcdserver/api/v3rpc/interceptor.go`).
     pub(crate) fn admit(&self, metadata: &MetadataMap, on: On) -> Result<(), ApiError> {
         let status = self.status.borrow();
         if on == On::Voters && status.is_learner() {
@@ -156,8 +156,8 @@ impl Member {
         Ok(())
     }
 
-    /// Keeps watch over there being a leader, until the server stops. One for all streams: they
-    /// would otherwise each wake with every change of how the member stands.
+    /// Monitors whether a leader exists until the server stops. One task serves all streams, so
+    /// that they do not each wake on every status change.
     pub(crate) async fn watch_leader(self) {
         let mut checks_without = 0;
         let mut leader = None;
@@ -178,8 +178,8 @@ impl Member {
         }
     }
 
-    /// Waits for what ends a stream from this side: the server stops, or, if the client wants to be
-    /// told, there is no leader any more.
+    /// Waits until the server must end a stream: on shutdown or, if the client requires a leader,
+    /// when the leader is lost.
     pub(crate) fn end_of_stream(
         &self,
         needs_leader: bool,
@@ -194,7 +194,7 @@ impl Member {
         }
     }
 
-    /// Counts how a call ended and makes it what tonic wants.
+    /// Records the outcome of a call in the metrics and converts it to a tonic result.
     pub(crate) fn answer<T, E: Into<Status>>(
         &self,
         rpc: Rpc,
@@ -206,7 +206,7 @@ impl Member {
         result.map(Response::new)
     }
 
-    /// Proposes and takes a refusal of the store for an error.
+    /// Proposes a command and converts a rejection by the store into an error.
     pub(crate) async fn propose(&self, command: Command) -> Result<Reply, ApiError> {
         let pending = Pending::new(&self.metrics);
         let applied = self.consensus.propose(command).await;
@@ -215,10 +215,10 @@ impl Member {
         Ok(applied.outcome?)
     }
 
-    /// Proposes what may grow the store, unless the store or this member's disk is full: then raises
-    /// the alarm, as etcd does (`server/etcdserver/apply/quota.go`), so that all members refuse from
-    /// then on. What is left of the disk is for what must still be written, so nothing is logged for
-    /// a refusal once the alarm stands.
+    /// Proposes a command that may grow the store. If the store or this member's disk is full,
+    /// raises the NOSPACE alarm instead, as etcd does (`server/etcdserver/apply/quota.go`), so that
+    /// all members reject such writes. Once the alarm is active, a rejection appends nothing to the
+    /// log, which saves the remaining space for essential writes.
     pub(crate) async fn propose_growth(&self, command: Command) -> Result<Reply, ApiError> {
         let is_low = self.status.borrow().low_space.is_some();
         if is_low || self.state.exceeds_quota(&command, self.settings.quota_bytes) {
@@ -237,7 +237,7 @@ impl Member {
         self.propose(alarm).await.map(drop)
     }
 
-    /// Raises the alarm when this member's disk fills up, whoever writes, until the server stops.
+    /// Raises the NOSPACE alarm when the disk fills up for any reason. Runs until the server stops.
     pub(crate) async fn watch_space(self) {
         loop {
             tokio::select! {
@@ -246,16 +246,16 @@ impl Member {
             }
             let Some(why) = self.status.borrow().low_space.clone() else { continue };
             match self.raise_no_space().await {
-                Ok(()) => tracing::debug!("the alarm NOSPACE stands: {why}"),
+                Ok(()) => tracing::debug!("the NOSPACE alarm is active: {why}"),
                 Err(error) => {
-                    tracing::warn!("cannot raise the alarm NOSPACE ({why}): {}", error.text());
+                    tracing::warn!("cannot raise the NOSPACE alarm ({why}): {}", error.text());
                 }
             }
         }
     }
 
-    /// Bytes on disk, at least those that will be there with the next checkpoint, and of those that
-    /// are in use.
+    /// Returns the size on disk, which is at least the size of the next checkpoint, and the size in
+    /// use.
     pub(crate) fn size(&self) -> Size {
         let Size { total, in_use } = self.state.size_bytes();
         Size { total: total.max(self.disk.size().unwrap_or(0)), in_use }
@@ -273,7 +273,7 @@ impl Member {
     }
 }
 
-/// A proposal that waits; it is counted out even when its client goes away half-way.
+/// A guard that counts a pending proposal, and decrements the count even if the client disconnects.
 struct Pending<'a>(&'a Metrics);
 
 impl<'a> Pending<'a> {
@@ -289,16 +289,16 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// Which members serve a call.
+/// The members that serve a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum On {
-    /// Only those that vote.
+    /// Voters only.
     Voters,
-    /// Learners too.
+    /// Voters and learners.
     All,
 }
 
-/// Whether the client would rather fail than be served by a member without a leader.
+/// Returns whether the client requires the member to have a leader.
 pub(crate) fn needs_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }

@@ -1,9 +1,9 @@
-//! The etcd v3 API: one file per service.
+//! The etcd v3 API, with one file per service.
 //!
-//! Knows messages, checks of requests, error texts and streams. Asks [`crate::raft::api`] to
-//! change things, [`crate::store::state`] to read them and [`disk`] for what only a disk can answer;
-//! never touches it itself and knows no openraft types.
-//! What is the same as in etcd, what differs and what is left out: `docs/etcd-api.md`.
+//! This module handles messages, request validation, errors and streams. It writes through
+//! [`crate::raft::api`], reads from [`crate::store::state`], and uses [`disk`] for file operations;
+//! it never accesses the disk directly and uses no openraft types. `docs/etcd-api.md` lists the
+//! differences from etcd and the omissions.
 
 mod auth;
 mod caller;
@@ -60,11 +60,12 @@ pub mod pb {
     include!(concat!(env!("OUT_DIR"), "/pb.rs"));
 }
 
-/// The version this API is compatible with, as answered by `Status` and `/version`.
+/// The etcd version that this API is compatible with, as reported by `Status` and `/version`.
 ///
-/// Clients decide by it: Kubernetes asks for watch progress from 3.5.13 on, and kubeadm and etcd's own client can
-/// refuse what is more than a minor release behind them. It is the release whose texts and behaviour were compared.
+/// Clients depend on it: Kubernetes requests watch progress from 3.5.13 on, and kubeadm and etcd's
+/// own client can reject a server more than one minor release behind them. Messages and behaviour
+/// were compared against this release.
 pub const ETCD_API_VERSION: &str = "3.6.14";
 
-/// The release from which on etcd reads the databases that snapshots are.
+/// The oldest etcd version that can read our snapshots.
 const SNAPSHOT_VERSION: &str = "3.5.0";

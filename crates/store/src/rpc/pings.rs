@@ -1,30 +1,30 @@
-//! Which pings of a client are too many, by the rules of gRPC's Go server (grpc-go,
-//! `internal/transport/http2_server.go`, `handlePing`), which etcd sets with
-//! `--grpc-keepalive-min-time`. Knows the heads of frames, and nothing of how they come.
+//! Enforces the client ping policy of gRPC's Go server (grpc-go,
+//! `internal/transport/http2_server.go`, `handlePing`), which etcd configures with
+//! `--grpc-keepalive-min-time`. This module sees only frame headers and does no I/O.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use super::frames::{FLAG_LOWEST, Head, kind};
 
-/// So many pings too many are let pass.
+/// The number of excess pings that are tolerated.
 const STRIKES_MAX: u32 = 2;
-/// Without a call under way nobody has to ping more often.
+/// The minimum interval between pings when no call is active.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 const ENHANCE_YOUR_CALM: u32 = 11;
 
-/// Judges pings.
+/// Tracks a client's pings and decides when they are too frequent.
 #[derive(Debug)]
 pub(super) struct Judge {
-    /// Between two pings with a call under way, at least.
+    /// The minimum interval between pings while a call is active.
     interval: Duration,
-    /// Calls under way, by stream.
+    /// The stream IDs of active calls.
     calls: HashSet<u32>,
     /// The last stream that the client opened.
     newest: u32,
     last_ping: Option<Instant>,
     strikes: u32,
-    /// Something was sent to the client since its last ping.
+    /// Whether data or headers were sent to the client since its last ping.
     answered: bool,
 }
 
@@ -40,7 +40,8 @@ impl Judge {
         }
     }
 
-    /// A frame of the client; gives whether the client has to go. `now` is asked only for pings.
+    /// Records a frame from the client and returns whether to disconnect it. `now` is called only
+    /// for pings.
     pub(super) fn received(&mut self, head: Head, now: impl FnOnce() -> Instant) -> bool {
         match head.kind {
             kind::HEADERS if head.stream > self.newest => {
@@ -69,7 +70,7 @@ impl Judge {
         self.strikes > STRIKES_MAX
     }
 
-    /// A frame to the client.
+    /// Records a frame sent to the client.
     pub(super) fn sent(&mut self, head: Head) {
         let call = matches!(head.kind, kind::DATA | kind::HEADERS);
         self.answered |= call;
@@ -78,7 +79,7 @@ impl Judge {
         }
     }
 
-    /// The frame that sends the client away.
+    /// Builds the GOAWAY frame that disconnects the client.
     pub(super) fn farewell(&self) -> Vec<u8> {
         const WHY: &[u8] = b"too_many_pings";
         let (newest, code) = (self.newest.to_be_bytes(), ENHANCE_YOUR_CALM.to_be_bytes());
@@ -98,7 +99,7 @@ mod tests {
         Head { kind: kind::HEADERS, flags, stream }
     }
 
-    /// Pings at these seconds; gives which of them is the last that was let pass.
+    /// Pings at the given seconds and returns the time of the last tolerated ping.
     fn pings(judge: &mut Judge, seconds: impl IntoIterator<Item = u64>) -> Option<u64> {
         let begin = Instant::now();
         let mut last = None;
@@ -139,7 +140,7 @@ mod tests {
             let reset = Head { kind: kind::RST_STREAM, flags: 0, stream: 1 };
             if sent {
                 judge.sent(headers(1, FLAG_LOWEST));
-                // What was sent forgives one ping.
+                // A sent frame resets the strikes on the next ping.
                 assert_eq!(pings(&mut judge, [0]), Some(0));
             } else {
                 judge.received(reset, Instant::now);

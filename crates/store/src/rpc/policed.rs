@@ -1,7 +1,7 @@
-//! A client's connection, on which it may ping only so often (see `pings`).
+//! A wrapper for client connections that limits the ping rate (see `pings`).
 //!
-//! The HTTP/2 library answers pings by itself and tells nobody. So the frames of a connection are
-//! watched from outside, by their heads alone. Knows nothing of gRPC or of what frames hold.
+//! The HTTP/2 library responds to pings without notifying the application, so this wrapper inspects
+//! the frame headers on the connection. It ignores gRPC and frame payloads.
 
 use std::io;
 use std::pin::Pin;
@@ -14,24 +14,24 @@ use tokio::time::Sleep;
 use super::frames::{Frames, PREFACE};
 use super::pings::Judge;
 
-/// How long a client that was sent away may take to read why and go.
+/// The time a disconnected client has to read the GOAWAY frame and close.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// What is known of a connection.
+/// The protocol state of a connection.
 #[derive(Debug)]
 enum Phase {
-    /// So much of HTTP/2's preface has come.
+    /// This many bytes of the HTTP/2 preface have arrived.
     Greeting(usize),
-    /// It is HTTP/1.
+    /// The connection uses HTTP/1.
     Other,
-    /// It is HTTP/2.
+    /// The connection uses HTTP/2.
     Watched,
-    /// The client was sent away. What it still sends is dropped until it goes, since to close before
-    /// could take from it what it was told.
+    /// GOAWAY was sent. Input is discarded until the client closes, because closing earlier could
+    /// prevent it from reading the frame.
     Leaving(Pin<Box<Sleep>>),
 }
 
-/// A client's connection, on which it may ping only so often.
+/// A client connection with a limit on the ping rate.
 #[derive(Debug)]
 pub(super) struct Policed<S> {
     stream: S,
@@ -42,8 +42,8 @@ pub(super) struct Policed<S> {
 }
 
 impl<S> Policed<S> {
-    /// Watches `stream`. `interval` is the shortest time between two pings of a client that has a
-    /// call under way.
+    /// Wraps `stream`. `interval` is the minimum time between pings from a client with an active
+    /// call.
     pub(super) fn new(stream: S, interval: Duration) -> Self {
         Self {
             stream,
@@ -54,7 +54,7 @@ impl<S> Policed<S> {
         }
     }
 
-    /// Looks at what the client sent; gives whether it has to go.
+    /// Inspects received bytes and returns whether to disconnect the client.
     fn look(&mut self, mut bytes: &[u8]) -> bool {
         if let Phase::Greeting(seen) = self.phase {
             let expected = PREFACE.get(seen..).unwrap_or_default();
@@ -76,7 +76,7 @@ impl<S> Policed<S> {
         over
     }
 
-    /// Notes what was sent to the client.
+    /// Inspects bytes sent to the client.
     fn note(&mut self, bytes: &[u8]) {
         if matches!(self.phase, Phase::Other) {
             return;
@@ -87,7 +87,8 @@ impl<S> Policed<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Policed<S> {
-    /// Tells the client why it has to go, if that can be said here and at once.
+    /// Sends GOAWAY, if possible at a frame boundary and without blocking, and shuts down the write
+    /// side.
     fn send_away(&mut self, cx: &mut Context<'_>) {
         self.phase = Phase::Leaving(Box::pin(tokio::time::sleep(FAREWELL)));
         if self.outgoing.at_boundary() {

@@ -1,7 +1,8 @@
-//! What locks and elections are made of (etcd `client/v3/concurrency`): each who waits has a key of
-//! its own below a common prefix, tied to a lease, and it is the turn of the oldest.
+//! The building blocks of locks and elections (etcd `client/v3/concurrency`). Each waiter has its
+//! own key under a common prefix, attached to a lease, and the oldest key wins.
 //!
-//! All goes through the services, in the name of who asked, so that rights are checked there.
+//! All operations go through the services on behalf of the caller, so permissions are checked
+//! there.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -20,10 +21,10 @@ use pb::kv_server::Kv;
 use pb::lease_server::Lease;
 use pb::request_op::Request as Op;
 
-/// Seconds that a lease lasts which nobody named.
+/// The TTL in seconds of the lease granted when a request specifies none.
 const LEASE_SECONDS: i64 = 60;
 
-/// The services, in the name of one caller.
+/// Calls the services on behalf of one caller.
 #[derive(Clone)]
 pub(super) struct Recipe {
     member: Member,
@@ -32,7 +33,7 @@ pub(super) struct Recipe {
 }
 
 impl Recipe {
-    /// In the name of who made a call; gives what the call says.
+    /// Splits a request into a client for its caller and the request message.
     pub(super) fn of<T>(member: &Member, request: Request<T>) -> (Self, T) {
         let (metadata, extensions, message) = request.into_parts();
         (Self { member: member.clone(), metadata, extensions }, message)
@@ -46,7 +47,7 @@ impl Recipe {
         KvService(self.member.clone())
     }
 
-    /// The lease that was named, or a new one.
+    /// Returns the given lease, or grants a new one if it is 0.
     pub(super) async fn lease(&self, named: i64) -> Result<i64, Status> {
         if named != 0 {
             return Ok(named);
@@ -69,7 +70,8 @@ impl Recipe {
         Ok(Kv::delete_range(&self.kv(), self.request(request)).await?.into_inner())
     }
 
-    /// Waits until no key below `prefix` is older than `revision`, one after the other.
+    /// Waits until all keys under `prefix` created at or before `revision` are deleted, watching
+    /// them one at a time.
     pub(super) async fn wait_for_older(&self, prefix: &Bytes, revision: i64) -> Result<(), Status> {
         loop {
             let request = pb::RangeRequest {
@@ -84,7 +86,7 @@ impl Recipe {
         }
     }
 
-    /// Waits for something of this kind to happen in a range; gives the pair it happened to.
+    /// Waits for an event of the given kind in a range and returns its key-value pair.
     pub(super) async fn wait_for(
         &self,
         key: Bytes,
@@ -102,7 +104,7 @@ impl Recipe {
         Err(Status::cancelled("the watch ended"))
     }
 
-    /// What happens in a range from a revision on.
+    /// Watches a range from the given revision.
     pub(super) fn watch(
         &self,
         key: Bytes,
@@ -118,7 +120,7 @@ impl Recipe {
     }
 }
 
-/// A response of a watch that goes on.
+/// Passes a watch response through, or fails if the watch was cancelled.
 pub(super) fn watched(response: pb::WatchResponse) -> Result<pb::WatchResponse, Status> {
     if !response.canceled {
         return Ok(response);
@@ -129,17 +131,17 @@ pub(super) fn watched(response: pb::WatchResponse) -> Result<pb::WatchResponse, 
     Err(Status::cancelled(response.cancel_reason))
 }
 
-/// The prefix of all keys of a lock or an election.
+/// Returns the key prefix of a lock or election.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// The key of who waits with a lease.
+/// Returns the key of the waiter that holds `lease`.
 pub(super) fn key(prefix: &[u8], lease: i64) -> Bytes {
     [prefix, format!("{lease:x}").as_bytes()].concat().into()
 }
 
-/// The end of all keys below a prefix, which ends with a slash.
+/// Returns the range end for a prefix that ends with a slash.
 pub(super) fn end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
@@ -148,7 +150,7 @@ pub(super) fn end(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
-/// The oldest key below a prefix.
+/// Builds a request for the oldest key under a prefix.
 pub(super) fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
@@ -160,7 +162,8 @@ pub(super) fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
-/// That a key was created at this revision; 0: that there is none.
+/// Builds a comparison that the key was created at `revision`, where 0 means that it does not
+/// exist.
 pub(super) fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: pb::compare::CompareResult::Equal.into(),
@@ -171,17 +174,17 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-/// An operation of a transaction.
+/// Wraps a request as a transaction operation.
 pub(super) fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// Reads one key.
+/// Builds a request for one key.
 pub(super) fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// The first pair that an operation of a transaction read.
+/// Returns the first key-value pair read by the operation at index `at` of a transaction.
 pub(super) fn first_read(answer: &pb::TxnResponse, at: usize) -> Option<&KeyValue> {
     match answer.responses.get(at)?.response.as_ref()? {
         pb::response_op::Response::ResponseRange(range) => range.kvs.first(),
@@ -189,25 +192,25 @@ pub(super) fn first_read(answer: &pb::TxnResponse, at: usize) -> Option<&KeyValu
     }
 }
 
-/// The revision of an answer.
+/// Returns the revision in a response header.
 pub(super) fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// Deletes a key that its owner waits with, unless the wait ended well: a client that goes away
-/// must not hold up those behind it.
+/// Deletes a waiter's key unless the wait succeeded, so that a disconnected client does not block
+/// later waiters.
 pub(super) struct Place {
     recipe: Option<Recipe>,
     key: Bytes,
 }
 
 impl Place {
-    /// From now on the key is deleted when this is dropped.
+    /// Creates a guard that deletes the key when dropped.
     pub(super) fn hold(recipe: &Recipe, key: &Bytes) -> Self {
         Self { recipe: Some(recipe.clone()), key: key.clone() }
     }
 
-    /// The key stays.
+    /// Disarms the guard and keeps the key.
     pub(super) fn keep(mut self) {
         self.recipe = None;
     }
@@ -219,7 +222,8 @@ impl Drop for Place {
         let key = std::mem::take(&mut self.key);
         tokio::spawn(async move {
             if let Err(status) = recipe.delete(key).await {
-                tracing::debug!(%status, "a place in a queue is left; its lease ends it");
+                tracing::debug!(%status, "cannot delete the key of a lock or election waiter; it will expire with \
+                     its lease");
             }
         });
     }

@@ -45,11 +45,11 @@ use super::pb::{v3electionpb, v3lockpb};
 use super::policed::Policed;
 use super::watch::{self, WatchService};
 
-/// How long a client may take for its TLS handshake.
+/// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many clients may be in their handshake at once; others wait in the kernel's queue, so that
-/// a flood of half-open connections does not take all memory.
+/// The maximum number of concurrent handshakes. Other clients wait in the kernel's queue, so that a
+/// flood of half-open connections cannot exhaust memory.
 const HANDSHAKES_MAX: usize = 256;
 
 /// Receive window per stream, in bytes: most requests arrive without waiting for an update.
@@ -58,32 +58,33 @@ const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Receive window per connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
-/// How long calls under way may take to end when the server stops.
+/// The time that active calls have to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
-/// What is served to those who come in somewhere.
+/// The part of the API that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
     /// The whole API.
     Everything,
-    /// Metrics, health and version: what a monitor may see, and no key.
+    /// Only metrics, health and version, for monitoring. No keys are exposed.
     Observation,
 }
 
-/// A listener, and how those who come in there are served.
+/// A client listener and its configuration.
 #[derive(Debug)]
 pub struct Entrance {
-    /// Where they come in.
+    /// The listening socket.
     pub listener: TcpListener,
-    /// With it every connection must be TLS; its ALPN protocols must be `h2` and `http/1.1`. Which
-    /// client certificates are wanted is for it to say. `None`: connections are plain TCP.
+    /// The TLS configuration, or `None` for plain TCP. If set, every connection must use TLS. Its
+    /// ALPN protocols must be `h2` and `http/1.1`, and it determines which client certificates are
+    /// required.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// What is served.
+    /// The part of the API to serve.
     pub offer: Offer,
 }
 
 impl Entrance {
-    /// The whole API on all of `listeners`.
+    /// Configures each of `listeners` to serve the whole API.
     pub fn to_everything(
         listeners: Vec<TcpListener>,
         tls: Option<&Arc<rustls::ServerConfig>>,
@@ -93,8 +94,8 @@ impl Entrance {
     }
 }
 
-/// Serves the API until `shutdown`, then ends streams with etcd's "server stopped", lets calls under
-/// way finish for a short while and returns.
+/// Serves the API until `shutdown`. Then ends streams with etcd's "server stopped" error, gives
+/// active calls a short grace period, and returns.
 pub fn serve(
     entrances: Vec<Entrance>,
     member: Member,
@@ -130,12 +131,12 @@ async fn serve_all(entrances: Vec<Entrance>, member: Member, shutdown: Cancellat
     tracker.wait().await;
 }
 
-/// One listener and all that its connections need.
+/// The accept loop of one listener, and the state its connections share.
 #[derive(Clone)]
 struct Door {
     api: Api,
     tls: Option<TlsAcceptor>,
-    /// Whether certificates name users.
+    /// Whether client certificates identify users.
     by_certificate: bool,
     handshakes: Arc<Semaphore>,
     shutdown: CancellationToken,
@@ -164,7 +165,7 @@ impl Door {
                     });
                 }
                 Err(error) => {
-                    // Out of file descriptors, most likely: the next try would fail at once too.
+                    // Most likely out of file descriptors, so an immediate retry would fail too.
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -172,7 +173,7 @@ impl Door {
         }
     }
 
-    /// Does the handshake; gives the connection to serve.
+    /// Performs the TLS handshake, if any, and returns a future that serves the connection.
     async fn greet(&self, stream: TcpStream) -> io::Result<BoxFuture<'static, ()>> {
         stream.set_nodelay(true)?;
         let (mut api, shutdown) = (self.api.clone(), self.shutdown.clone());
@@ -186,7 +187,7 @@ impl Door {
     }
 }
 
-/// Counts what comes and goes, as it is inside TLS.
+/// Wraps a stream to count the plaintext bytes sent and received.
 fn metered<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     metrics: &Metrics,
@@ -199,7 +200,7 @@ fn metered<S: AsyncRead + AsyncWrite + Unpin>(
     InspectReader::new(stream, count(&metrics.client_received))
 }
 
-/// Serves one connection until it ends, or a little longer than the server runs.
+/// Serves one connection until it ends or the shutdown grace period expires.
 async fn converse<S>(stream: S, api: Api, shutdown: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -226,21 +227,20 @@ where
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(error, "a connection broke");
+        tracing::debug!(error, "a client connection failed");
     }
 }
 
-/// Who is at the other end of a connection.
+/// The client at the other end of a connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
-    /// Whether it came over TLS.
+    /// Whether the connection uses TLS.
     tls: bool,
-    /// The name in its certificate, when it showed one and that names a user.
+    /// The common name in the client certificate, if there is one and certificates identify users.
     name: Option<CertificateName>,
 }
 
-/// The name in the certificate that a client showed, which TLS has checked by now; without a name
-/// the empty one.
+/// Returns the common name in the verified client certificate, or an empty name if it has none.
 fn name(connection: &rustls::ServerConnection) -> Option<CertificateName> {
     let shown = connection.peer_certificates()?.first()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(shown).ok()?;
@@ -249,9 +249,10 @@ fn name(connection: &rustls::ServerConnection) -> Option<CertificateName> {
     Some(CertificateName(name.into()))
 }
 
-/// All services, and which one a request is for.
+/// Dispatches requests to the services.
 ///
-/// A match on the path instead of a router: the names are fixed, and this is the hot path.
+/// It matches on the path instead of using a router, because the names are fixed and this is the
+/// hot path.
 #[derive(Clone)]
 struct Api {
     kv: pb::kv_server::KvServer<KvService>,
@@ -272,7 +273,7 @@ struct Api {
     limits: Limits,
 }
 
-/// A service that takes messages up to the limit, compressed or not.
+/// Configures a service with the message size limit and gzip support.
 macro_rules! offered {
     ($service:expr, $limits:expr) => {
         $service
@@ -314,12 +315,12 @@ impl Api {
         }
     }
 
-    /// The same for those who may only look.
+    /// Returns a copy that serves only the monitoring routes.
     fn observation(&self, member: Member) -> Self {
         Self { http: observation(member), offer: Offer::Observation, ..self.clone() }
     }
 
-    /// Anything that is not one of our services: plain HTTP, or a gRPC service we do not have.
+    /// Handles plain HTTP requests and calls to unknown gRPC services.
     fn other(&self, request: Request<Incoming>) -> Answer {
         let grpc = request.headers().get(http::header::CONTENT_TYPE);
         if grpc.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
@@ -352,8 +353,8 @@ impl Api {
         })
     }
 
-    /// The host that a request is for, if this member does not answer to it. With TLS the client
-    /// has seen the member's certificate, which says more.
+    /// Returns the requested host if it is not allowed. The check is skipped with TLS, where the
+    /// client has verified the member's certificate.
     fn foreign_host<'a>(&self, request: &'a Request<Incoming>) -> Option<&'a str> {
         if self.peer.tls {
             return None;
@@ -391,12 +392,12 @@ impl hyper::service::Service<Request<Incoming>> for Api {
 }
 
 impl Api {
-    /// Answers one call before its deadline, if it has one.
+    /// Serves one call and enforces its deadline, if any.
     fn in_time(&self, mut request: Request<Incoming>) -> Answer {
         if let Some(name) = &self.peer.name {
             request.extensions_mut().insert(name.clone());
         }
-        // As etcd's library does it: compressed is the answer to what came compressed.
+        // Like etcd's gRPC library, compress a response only if the request was compressed.
         let encoding = request.headers().get("grpc-encoding");
         if encoding.is_none_or(|encoding| encoding != "gzip") {
             request.headers_mut().remove("grpc-accept-encoding");
@@ -412,7 +413,7 @@ impl Api {
         })
     }
 
-    /// Answers one call.
+    /// Dispatches one call to its service.
     fn serve(&self, request: Request<Incoming>) -> Answer {
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));

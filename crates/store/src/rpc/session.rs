@@ -1,5 +1,5 @@
-//! Calls in a user's name: with the token that the cluster gives for its password, and with a new
-//! one when that has ended.
+//! Authenticated client calls: logs in with the user's password and renews the token when it
+//! expires.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,24 +21,23 @@ use crate::secret::Secret;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Calls that send one message after the other, which nobody has any more when a token turns out to
-/// have ended.
+/// Client-streaming calls, which cannot be replayed when a token turns out to have expired.
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 
-/// Refusals after which a new token may help, as etcd's client has it.
+/// The errors after which etcd's client retries with a new token.
 const STALE: [ApiError; 3] =
     [ApiError::INVALID_AUTH_TOKEN, ApiError::AUTH_OLD_REVISION, ApiError::USER_EMPTY];
 
-/// In whose name calls are made.
+/// The user on whose behalf calls are made.
 #[derive(Clone, Debug)]
 pub struct User {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// Its password.
+    /// The password.
     pub password: Secret,
 }
 
-/// A channel whose calls are a user's, if there is one; cheap to clone.
+/// A channel that authenticates its calls as a user, if one is set. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Session {
     channel: Channel,
@@ -46,17 +45,17 @@ pub struct Session {
 }
 
 impl Session {
-    /// One whose user logs in with the first call.
+    /// Creates a session that logs in on the first call.
     pub(super) fn new(channel: Channel, user: Option<User>) -> Self {
         let login = user.map(|user| Arc::new(Login { user, token: Mutex::new(None) }));
         Self { channel, login }
     }
 }
 
-/// What a cluster gave for a password; `None` where nobody has to be somebody.
+/// The token issued by the cluster, or `None` if authentication is disabled.
 type Token = Option<HeaderValue>;
 
-/// A user, and the token it got last.
+/// A user and the most recently issued token.
 #[derive(Debug)]
 struct Login {
     user: User,
@@ -64,7 +63,7 @@ struct Login {
 }
 
 impl Login {
-    /// The token; a new one when there is none yet or only `stale`.
+    /// Returns the cached token, or logs in if there is none or it equals `stale`.
     async fn token(&self, channel: &Channel, stale: Option<&Token>) -> Result<Token, Status> {
         let mut token = self.token.lock().await;
         match &*token {
@@ -77,7 +76,7 @@ impl Login {
         }
     }
 
-    /// Asks for a token.
+    /// Requests a new token.
     async fn ask(&self, channel: &Channel) -> Result<Token, Status> {
         let request = AuthenticateRequest {
             name: self.user.name.clone(),
@@ -86,7 +85,7 @@ impl Login {
         match AuthClient::new(channel.clone()).authenticate(request).await {
             Ok(answer) => {
                 let mut token = HeaderValue::try_from(answer.into_inner().token)
-                    .map_err(|_| Status::internal("the cluster gave a token that is none"))?;
+                    .map_err(|_| Status::internal("the cluster returned an invalid token"))?;
                 token.set_sensitive(true);
                 Ok(Some(token))
             }
@@ -95,7 +94,7 @@ impl Login {
         }
     }
 
-    /// Makes a call, and once more when its token has ended.
+    /// Makes a call, and retries once if its token has expired.
     async fn call(
         self: Arc<Self>,
         mut channel: Channel,
@@ -120,7 +119,7 @@ impl Login {
     }
 }
 
-/// A request with a token, as etcd's clients send it.
+/// Adds the token to a request, as etcd's clients do.
 fn signed(mut request: Request<Body>, token: &Token) -> Request<Body> {
     if let Some(token) = token {
         request.headers_mut().insert("token", token.clone());
@@ -128,7 +127,7 @@ fn signed(mut request: Request<Body>, token: &Token) -> Request<Body> {
     request
 }
 
-/// Whether an answer is a refusal that a new token may lift.
+/// Returns whether the response is an error that a new token may fix.
 fn is_stale(headers: &HeaderMap) -> bool {
     let refusal = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok);
     refusal.is_some_and(|status| STALE.into_iter().any(|error| is(&status, error)))
@@ -152,7 +151,7 @@ impl Service<Request<Body>> for Session {
             let answer = self.channel.call(request);
             return Box::pin(async move { Ok(answer.await?) });
         };
-        // The one that was asked whether it is ready.
+        // Use the channel on which `poll_ready` was called.
         let next = self.channel.clone();
         let channel = std::mem::replace(&mut self.channel, next);
         Box::pin(login.call(channel, request))

@@ -1,6 +1,6 @@
-//! Small helpers for files that must survive a power cut and that nobody else may read.
+//! Helpers for private files that must survive a power cut.
 //!
-//! Directories are 0700 and files 0600 from birth. Knows nothing of what is inside them.
+//! Directories are created with mode 0700 and files with mode 0600.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -8,15 +8,16 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// Creates `dir` and its missing parents, all 0700. A directory that exists keeps its mode. Those that are new are
-/// durable: a file is lost in a power cut, however well it was synced, when the way to it is.
+/// Creates `dir` and its missing parents with mode 0700. Existing directories keep their mode. New
+/// directories are synced, because even a synced file is lost in a power cut if its parent
+/// directory is.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     for new in missing {
         match sync_dir(parent(new)) {
-            // One that this user may not read was not made here.
+            // A parent that this user cannot read was not created here.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
             _ => {}
         }
@@ -35,7 +36,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The directory that holds `path`; `.` for a bare name.
+/// Returns the directory that contains `path`, or `.` for a bare name.
 pub fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
@@ -43,9 +44,11 @@ pub fn parent(path: &Path) -> &Path {
     }
 }
 
-/// Replaces `path` with `content`, 0600: after a power cut it holds either the old or the new
-/// content, whole. Durable when it returns. Of one file one writer at a time: what it writes to first,
-/// `.NAME.new`, has the same name each time, so that what a killed process left there is used up by the next.
+/// Atomically replaces `path` with `content`, with mode 0600. After a power cut the file holds
+/// either the old or the new content, and it is durable on return.
+///
+/// Only one writer per file is allowed at a time. The temporary file is always named `.NAME.new`,
+/// so the next write cleans up after a killed process.
 pub fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default();
     let new = path.with_file_name([OsStr::new("."), name, OsStr::new(".new")].join(OsStr::new("")));
@@ -53,19 +56,19 @@ pub fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = create_private_file(&new)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     if let Err(error) = written.and_then(|()| std::fs::rename(&new, path)) {
-        // On a full disk its room is needed.
+        // Free the space, since the disk may be full.
         let _ = std::fs::remove_file(&new);
         return Err(error);
     }
     sync_dir(parent(path))
 }
 
-/// Removes a file, if there is one.
+/// Removes a file if it exists.
 pub fn remove_file(path: &Path) -> io::Result<()> {
     unless_gone(std::fs::remove_file(path))
 }
 
-/// Removes a directory with all in it, if there is one.
+/// Removes a directory and its contents if it exists.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     unless_gone(std::fs::remove_dir_all(path))
 }

@@ -1,8 +1,8 @@
-//! The store: log, state and snapshots of one member.
+//! The storage layer: the log, state and snapshots of one member.
 //!
-//! Knows nothing of Raft's rules, of gRPC and of the network. Rooms:
-//! [`types`] (the words all layers share), then, each in a file or folder of its own, `wal`,
-//! `mvcc`, `lease`, `checkpoint`, `snapshot` and `bolt`.
+//! This module is independent of Raft, gRPC and the network. [`types`] defines the types that all
+//! layers share; the main submodules are `wal`, `mvcc`, `lease`, `checkpoint`, `snapshot` and
+//! `bolt`.
 
 pub mod auth;
 pub mod bolt;

@@ -1,7 +1,8 @@
-//! The words that the store, Raft and the etcd API share: what is stored, asked, changed, answered.
+//! The types shared by the store, Raft and the etcd API: stored data, queries, commands and
+//! results.
 //!
-//! Plain values. They hold keys and values as [`Bytes`], so that a value travels from the socket to
-//! the log, the index and a watcher without a copy. Knows no protobuf types.
+//! They are plain values, independent of protobuf. Keys and values are [`Bytes`], so a value can
+//! pass from the socket to the log, the index and a watcher without being copied.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,16 +10,16 @@ use serde::{Deserialize, Serialize};
 use super::auth::AuthError;
 pub use super::auth::{AuthChange, Caller};
 
-/// A revision of the store: grows by one with each transaction that changed something. A fresh
-/// store is at revision 1 (etcd `server/storage/mvcc/kvstore.go`).
+/// A store revision, incremented by each transaction that changes something. A new store is at
+/// revision 1 (etcd `server/storage/mvcc/kvstore.go`).
 pub type Revision = i64;
 
-/// A lease's number; 0 means none.
+/// A lease ID. 0 means no lease.
 pub type LeaseId = i64;
 
 pub use crate::cluster::MemberId;
 
-/// A cluster's number. Never 0.
+/// A cluster ID. Never 0.
 pub type ClusterId = u64;
 
 /// A key with its value and history, as etcd's `mvccpb.KeyValue`.
@@ -34,12 +35,12 @@ pub struct KeyValue {
     pub mod_revision: Revision,
     /// Number of puts in this generation, from 1.
     pub version: i64,
-    /// The lease it is attached to, or 0.
+    /// The attached lease, or 0.
     pub lease: LeaseId,
 }
 
-/// A set of keys in etcd's encoding: `end` empty is the one key, `"\0"` is all keys from `key` on,
-/// anything else is the half-open interval `[key, end)`.
+/// A set of keys in etcd's encoding. An empty `end` selects only `key`, `"\0"` selects all keys
+/// from `key` on, and any other value selects the half-open interval `[key, end)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
     /// First key.
@@ -48,7 +49,7 @@ pub struct KeyRange {
     pub end: Bytes,
 }
 
-/// By which field a range is ordered.
+/// The field by which a range is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortTarget {
     /// The key.
@@ -64,11 +65,11 @@ pub enum SortTarget {
     Value,
 }
 
-/// In which direction a range is ordered.
+/// The direction in which a range is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortOrder {
-    /// As stored (by key), unless the target is not the key: then ascending, but (as in etcd) among
-    /// the first keys up to the limit and one more, unless there are filters.
+    /// Key order if the target is the key, and otherwise ascending. In the latter case, as in etcd,
+    /// only the first limit + 1 keys are sorted unless there are filters.
     #[default]
     None,
     /// Smallest first.
@@ -77,43 +78,44 @@ pub enum SortOrder {
     Descend,
 }
 
-/// A read of keys, as etcd's `RangeRequest`.
+/// A range read, like etcd's `RangeRequest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {
-    /// Which keys.
+    /// The keys to read.
     pub range: KeyRange,
-    /// Most keys to return; 0 or less is no limit. Applied after sorting and filters.
+    /// The maximum number of keys to return; 0 or less means no limit. Applied after sorting and
+    /// filtering.
     pub limit: i64,
-    /// At which revision to read; 0 or less is the latest.
+    /// The revision to read at; 0 or less means the latest.
     pub revision: Revision,
-    /// Direction.
+    /// The sort direction.
     pub order: SortOrder,
-    /// Field to order by.
+    /// The field to sort by.
     pub target: SortTarget,
-    /// Leave the values out.
+    /// Whether to omit the values.
     pub keys_only: bool,
-    /// Only count.
+    /// Whether to return only the count.
     pub count_only: bool,
-    /// Lower bound of `mod_revision`; 0 is none.
+    /// The lower bound of `mod_revision`, or 0 for no bound.
     pub min_mod_revision: Revision,
-    /// Upper bound of `mod_revision`; 0 is none.
+    /// The upper bound of `mod_revision`, or 0 for no bound.
     pub max_mod_revision: Revision,
-    /// Lower bound of `create_revision`; 0 is none.
+    /// The lower bound of `create_revision`, or 0 for no bound.
     pub min_create_revision: Revision,
-    /// Upper bound of `create_revision`; 0 is none.
+    /// The upper bound of `create_revision`, or 0 for no bound.
     pub max_create_revision: Revision,
 }
 
-/// The answer to a [`RangeQuery`].
+/// The result of a [`RangeQuery`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeResult {
     /// The keys found.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit cut some off.
+    /// Whether the limit truncated the result.
     pub more: bool,
-    /// Number of keys in the range at that revision, whatever limit and filters say.
+    /// The number of keys in the range at that revision, regardless of the limit and filters.
     pub count: i64,
-    /// The store's revision when it was read (not the revision asked for).
+    /// The store's current revision at the time of the read, not the requested revision.
     pub revision: Revision,
 }
 
@@ -124,9 +126,9 @@ pub struct Put {
     pub key: Bytes,
     /// The value; ignored when `ignore_value` is set.
     pub value: Bytes,
-    /// Lease to attach to, or 0: the key is detached from any lease it had.
+    /// The lease to attach, or 0 to detach the key from any lease.
     pub lease: LeaseId,
-    /// Answer with the previous pair.
+    /// Whether to return the previous pair.
     pub prev_kv: bool,
     /// Keep the current value.
     pub ignore_value: bool,
@@ -137,13 +139,13 @@ pub struct Put {
 /// Deletes keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRange {
-    /// Which keys.
+    /// The keys to delete.
     pub range: KeyRange,
-    /// Answer with the deleted pairs.
+    /// Whether to return the deleted pairs.
     pub prev_kv: bool,
 }
 
-/// How a comparison compares.
+/// The operator of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareOp {
     /// `=`
@@ -156,7 +158,7 @@ pub enum CompareOp {
     NotEqual,
 }
 
-/// What a comparison looks at, and the value it is compared with.
+/// The field that a comparison tests, and the value to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareTarget {
     /// [`KeyValue::version`].
@@ -174,11 +176,11 @@ pub enum CompareTarget {
 /// One condition of a transaction; all keys of the range must meet it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// Which keys.
+    /// The keys to test.
     pub range: KeyRange,
-    /// How.
+    /// The comparison operator.
     pub op: CompareOp,
-    /// With what.
+    /// The field and value to compare.
     pub target: CompareTarget,
 }
 
@@ -191,47 +193,49 @@ pub enum TxnOp {
     Put(Put),
     /// Delete.
     Delete(DeleteRange),
-    /// A transaction inside; its comparisons are evaluated up front with all others.
+    /// A nested transaction. Its comparisons are evaluated up front with all others.
     Txn(Txn),
 }
 
-/// If all of `compare` hold then `success`, else `failure`; atomic, one revision.
+/// A transaction: runs `success` if all of `compare` hold, and `failure` otherwise, atomically and
+/// in one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
     /// The conditions.
     pub compare: Vec<Compare>,
-    /// Done when all hold.
+    /// The operations to run if all conditions hold.
     pub success: Vec<TxnOp>,
-    /// Done otherwise.
+    /// The operations to run otherwise.
     pub failure: Vec<TxnOp>,
 }
 
-/// What an alarm warns of.
+/// The type of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// The quota is used up: writes that grow the store are refused.
+    /// The quota is exhausted, so writes that grow the store are rejected.
     NoSpace,
     /// Members disagree: every request is refused.
     Corrupt,
 }
 
-/// What the cluster knows of a member beside Raft's own voter and learner sets.
+/// The replicated metadata of a member, in addition to Raft's voter and learner sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// Its number.
+    /// The member ID.
     pub id: MemberId,
-    /// Its name (`<node>-<8 hex>`); empty until it started.
+    /// The member name (`<node>-<8 hex>`). Empty until the member has started.
     pub name: String,
-    /// `https://ip:2380`, …
+    /// The peer URLs, such as `https://ip:2380`.
     pub peer_urls: Vec<String>,
-    /// `https://ip:2379`, …; empty until it started.
+    /// The client URLs, such as `https://ip:2379`. Empty until the member has started.
     pub client_urls: Vec<String>,
 }
 
-/// A change of the replicated state. The only thing that is ever proposed.
+/// A change to the replicated state. Commands are the only thing that is proposed.
 ///
-/// Whatever depends on a clock or on chance (a lease's number, a node's heartbeat time) is decided
-/// by the proposer and stands in the command, so that applying it is the same on all members.
+/// The proposer decides everything that depends on time or randomness, such as a lease ID or a
+/// node's heartbeat time, and includes it in the command. Applying a command is therefore
+/// deterministic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Write a key.
@@ -240,24 +244,25 @@ pub enum Command {
     DeleteRange(DeleteRange),
     /// A transaction.
     Txn(Txn),
-    /// Forget history up to and including this revision.
+    /// Compact the history up to this revision.
     Compact {
         /// The revision.
         revision: Revision,
     },
     /// Create a lease.
     LeaseGrant {
-        /// Its number, chosen by the proposer, never 0.
+        /// The lease ID, chosen by the proposer. Never 0.
         id: LeaseId,
         /// Time to live in seconds.
         ttl: i64,
     },
-    /// End a lease and delete its keys, all in one revision.
+    /// Revoke a lease and delete its keys, all in one revision.
     LeaseRevoke {
-        /// Its number.
+        /// The lease ID.
         id: LeaseId,
     },
-    /// Record how long a lease has left, so that a new leader does not start it afresh.
+    /// Record the remaining TTL of leases, so that a new leader does not reset them to their full
+    /// TTL.
     LeaseCheckpoint {
         /// Pairs of lease and remaining seconds.
         remaining: Vec<(LeaseId, i64)>,
@@ -266,122 +271,123 @@ pub enum Command {
     Alarm {
         /// Raise (true) or clear.
         active: bool,
-        /// Whose.
+        /// The member that the alarm concerns.
         member: MemberId,
-        /// Which.
+        /// The type of alarm.
         kind: AlarmKind,
     },
-    /// Add or update what is known of a member.
+    /// Add or update a member record.
     MemberPut(MemberRecord),
-    /// Forget a member.
+    /// Delete a member record.
     MemberDelete {
-        /// Its number.
+        /// The member ID.
         id: MemberId,
     },
-    /// Write a record of the system's own (nodes, cluster settings, bootstrap data): outside etcd's
-    /// key space, without a revision, carried in snapshots. `None` deletes.
+    /// Write a system record (nodes, cluster settings, bootstrap data). System records are outside
+    /// etcd's key space, have no revision, and are included in snapshots. `None` deletes the
+    /// record.
     SystemPut {
         /// For example `nodes/agent1`.
         key: String,
         /// The record, in whatever encoding its owner uses.
         value: Option<Bytes>,
-        /// When set, the change is made only if the current record equals this (`Some(None)`: only
-        /// if there is none). Answers [`Reply::SystemPut`].
+        /// If set, the change is made only if the current record equals this value (`Some(None)`:
+        /// only if it does not exist). The result is a [`Reply::SystemPut`].
         expect: Option<Option<Bytes>>,
     },
-    /// Change users, roles and rights.
+    /// Change users, roles or permissions.
     Auth(AuthChange),
-    /// What a client asked for who had to say who it is; never one of these inside.
+    /// A command issued by an authenticated client. Cannot be nested.
     As {
-        /// Who.
+        /// The authenticated user.
         caller: Caller,
-        /// What.
+        /// The command to apply.
         command: Box<Command>,
     },
 }
 
-/// What one operation of a transaction answered.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpOutcome {
-    /// To [`TxnOp::Range`].
+    /// The result of [`TxnOp::Range`].
     Range(RangeResult),
-    /// To [`TxnOp::Put`].
+    /// The result of [`TxnOp::Put`].
     Put(PutOutcome),
-    /// To [`TxnOp::Delete`].
+    /// The result of [`TxnOp::Delete`].
     Delete(DeleteOutcome),
-    /// To [`TxnOp::Txn`].
+    /// The result of [`TxnOp::Txn`].
     Txn(TxnOutcome),
 }
 
-/// The answer to a [`Put`].
+/// The result of a [`Put`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutOutcome {
-    /// The store's revision after it.
+    /// The store's revision after the put.
     pub revision: Revision,
-    /// The previous pair, if asked for and there was one.
+    /// The previous pair, if it was requested and existed.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// The answer to a [`DeleteRange`].
+/// The result of a [`DeleteRange`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteOutcome {
-    /// The store's revision after it; unchanged when nothing was deleted.
+    /// The store's revision after the delete. Unchanged if nothing was deleted.
     pub revision: Revision,
-    /// How many keys were deleted.
+    /// The number of deleted keys.
     pub deleted: i64,
-    /// The deleted pairs, if asked for.
+    /// The deleted pairs, if requested.
     pub prev_kvs: Vec<KeyValue>,
 }
 
-/// The answer to a [`Txn`].
+/// The result of a [`Txn`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnOutcome {
-    /// The store's revision after it.
+    /// The store's revision after the transaction.
     pub revision: Revision,
     /// Whether the comparisons held.
     pub succeeded: bool,
-    /// One answer per operation that was run.
+    /// One result for each operation that was run.
     pub responses: Vec<OpOutcome>,
 }
 
-/// What applying a [`Command`] answered. A refusal is an answer too: it is the same on all members.
+/// The result of applying a [`Command`]. Errors are also deterministic and the same on all members.
 pub type Outcome = Result<Reply, StoreError>;
 
-/// A positive [`Outcome`].
+/// A successful [`Outcome`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To [`Command::Put`].
+    /// The result of [`Command::Put`].
     Put(PutOutcome),
-    /// To [`Command::DeleteRange`].
+    /// The result of [`Command::DeleteRange`].
     Delete(DeleteOutcome),
-    /// To [`Command::Txn`].
+    /// The result of [`Command::Txn`].
     Txn(TxnOutcome),
-    /// To [`Command::LeaseGrant`].
+    /// The result of [`Command::LeaseGrant`].
     LeaseGranted {
         /// The store's revision.
         revision: Revision,
-        /// Its number.
+        /// The lease ID.
         id: LeaseId,
         /// The granted time to live in seconds.
         ttl: i64,
     },
-    /// To [`Command::Alarm`]: the alarms that stand now.
+    /// The result of [`Command::Alarm`]: the alarms that are now active.
     Alarms(Vec<(MemberId, AlarmKind)>),
-    /// To [`Command::SystemPut`]: whether it was made, and the record that stands now.
+    /// The result of [`Command::SystemPut`]: whether the change was made, and the current record.
     SystemPut {
         /// Whether the expectation held.
         made: bool,
-        /// The record after it.
+        /// The record after the command.
         current: Option<Bytes>,
     },
-    /// To all others.
+    /// The result of all other commands.
     Done {
-        /// The store's revision after it.
+        /// The store's revision after the command.
         revision: Revision,
     },
 }
 
-/// Why the store refuses. Each maps to one of etcd's errors (rpc layer).
+/// A rejection by the store. The RPC layer maps each variant to an etcd error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum StoreError {
     /// No key given.
@@ -390,25 +396,25 @@ pub enum StoreError {
     /// `ignore_value` or `ignore_lease` on a key that does not exist.
     #[error("key not found")]
     KeyNotFound,
-    /// The revision asked for is gone.
+    /// The requested revision has been compacted.
     #[error("required revision has been compacted")]
     Compacted,
-    /// The revision asked for is not there yet.
+    /// The requested revision does not exist yet.
     #[error("required revision is a future revision")]
     FutureRevision,
     /// No such lease.
     #[error("requested lease not found")]
     LeaseNotFound,
-    /// The number is taken.
+    /// The lease ID is already in use.
     #[error("lease already exists")]
     LeaseExists,
     /// The TTL is over [`crate::limits::LEASE_TTL_SECONDS_MAX`].
     #[error("too large lease TTL")]
     LeaseTtlTooLarge,
-    /// The NOSPACE alarm stands.
+    /// The NOSPACE alarm is active.
     #[error("database space exceeded")]
     NoSpace,
-    /// The CORRUPT alarm stands.
+    /// The CORRUPT alarm is active.
     #[error("corrupt cluster")]
     Corrupt,
     /// A transaction puts or deletes the same key twice.
@@ -417,17 +423,17 @@ pub enum StoreError {
     /// No such member.
     #[error("member not found")]
     MemberNotFound,
-    /// Users, roles or their rights do not allow it.
+    /// An authentication or authorization failure.
     #[error(transparent)]
     Auth(AuthError),
 }
 
-/// What happened to a key.
+/// The type of change to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
-    /// It was written.
+    /// The key was written.
     Put,
-    /// It was deleted.
+    /// The key was deleted.
     Delete,
 }
 
@@ -438,6 +444,6 @@ pub struct Event {
     pub kind: EventKind,
     /// The pair after the change; on a delete only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// The pair before it, when the watcher asked for it, it existed and is not compacted.
+    /// The previous pair, if the watcher requested it and it existed and is not compacted.
     pub prev_kv: Option<KeyValue>,
 }

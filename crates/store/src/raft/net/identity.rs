@@ -1,8 +1,9 @@
-//! Who a peer is, and whether its certificate says so.
+//! Peer authentication: checks a peer's claimed identity against its certificate.
 //!
-//! A connection is mutual TLS under the cluster's peer CA, unless whoever runs the member wants less; on
-//! top of it, the first frame says which member of which cluster speaks to which. A member that was removed, another cluster, or a member
-//! under somebody else's certificate gets no further, so it cannot disturb terms.
+//! Connections use mutual TLS with the cluster's peer CA, unless configured otherwise. The first
+//! frame then names the cluster, the sender and the recipient. Removed members, members of other
+//! clusters and members that present another member's certificate are rejected, so they cannot
+//! disrupt terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,60 +17,64 @@ use super::traffic::Traffic;
 use super::wire::{Hello, Lane, Refusal, VERSION, Welcome};
 use crate::store::types::{ClusterId, MemberId};
 
-/// What a peer's leaf certificate says of its owner; with neither it may be any member.
+/// The identity in a peer's leaf certificate. If both fields are `None`, the certificate is valid
+/// for any member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerClaim {
-    /// The member's number.
+    /// The member ID.
     pub id: Option<MemberId>,
-    /// The member's name, or the node's name that the member's name begins with.
+    /// The member name, or the node name that is its prefix.
     pub name: Option<String>,
 }
 
-/// Reads a peer's leaf certificate, already verified against the CA. `None`: it is not a peer's.
+/// Extracts the identity from a leaf certificate that was already verified against the CA. Returns
+/// `None` if it is not a peer certificate.
 pub type Identify = Arc<dyn Fn(&CertificateDer<'_>) -> Option<PeerClaim> + Send + Sync>;
 
-/// How members authenticate each other.
+/// The TLS settings with which members authenticate each other.
 #[derive(Clone)]
 pub struct PeerTls {
-    /// For incoming connections; with `identify` it must demand a client certificate of the peer CA.
+    /// The configuration for incoming connections. If `identify` is set, it must require a client
+    /// certificate from the peer CA.
     pub server: Arc<rustls::ServerConfig>,
-    /// For outgoing connections; must present this member's certificate where one is demanded.
+    /// The configuration for outgoing connections. It must present this member's certificate when
+    /// one is required.
     pub client: Arc<rustls::ClientConfig>,
-    /// What a peer's certificate says. `None`: what the two configurations let in is a member, as in
-    /// etcd.
+    /// Extracts the identity from a peer's certificate. If `None`, any peer that passes the TLS
+    /// handshake is accepted as a member, as in etcd.
     pub identify: Option<Identify>,
 }
 
-/// The members as the last membership entry in this member's log has them.
+/// The members according to the last membership entry in the local log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     pub(crate) nodes: BTreeMap<MemberId, MemberNode>,
-    /// Everybody who ever was removed. Numbers are never used again.
+    /// All members that were ever removed. IDs are never reused.
     pub(crate) removed: BTreeSet<MemberId>,
 }
 
-/// Who this member is and whom it knows; shared by all connections.
+/// This member's identity and known peers, shared by all connections.
 pub(crate) struct Context {
     pub(crate) id: MemberId,
     pub(crate) name: String,
     pub(crate) cluster: ClusterId,
-    /// `None`: connections are plain TCP.
+    /// The TLS settings, or `None` for plain TCP.
     pub(crate) tls: Option<PeerTls>,
     pub(crate) roster: ArcSwap<Roster>,
-    /// Set when the cluster says that this member was removed.
+    /// Set when the cluster reports that this member was removed.
     pub(crate) removed: watch::Sender<bool>,
-    /// The clusters that this one took the place of.
+    /// The clusters that this one replaced.
     pub(crate) supersedes: Vec<ClusterId>,
-    /// Set when a peer says that another cluster took this one's place.
+    /// Set when a peer reports that another cluster replaced this one.
     pub(crate) superseded: watch::Sender<Option<ClusterId>>,
-    /// Told when a peer connects: who could not be reached may be back.
+    /// Notified when a peer connects, since an unreachable peer may be back online.
     pub(crate) greeted: tokio::sync::Notify,
-    /// Counts what passes.
+    /// The observer of peer traffic.
     pub(crate) traffic: Arc<dyn Traffic>,
 }
 
 impl Context {
-    /// The first frame of a connection to `to`.
+    /// Builds the first frame of a connection to `to`.
     pub(crate) fn hello(&self, to: MemberId, lane: Lane) -> Hello {
         Hello {
             version: VERSION,
@@ -81,7 +86,7 @@ impl Context {
         }
     }
 
-    /// Whether the peer that said `hello` under `certificates` may speak.
+    /// Decides whether to admit the peer that sent `hello` and presented `certificates`.
     pub(crate) fn admit(
         &self,
         hello: &Hello,
@@ -107,7 +112,8 @@ impl Context {
         Ok(Welcome { id: self.id, name: self.name.clone() })
     }
 
-    /// Whether the member that answered `welcome` under `certificates` is the one dialled.
+    /// Checks that the member that sent `welcome` and presented `certificates` is the one that was
+    /// dialled.
     pub(crate) fn accept(
         &self,
         to: MemberId,
@@ -136,33 +142,33 @@ impl Context {
         };
         let refuse = |why: String| Err(Refusal::Certificate(why));
         let Some(leaf) = certificates.and_then(<[_]>::first) else {
-            return refuse("none was presented".to_owned());
+            return refuse("no certificate was presented".to_owned());
         };
         let Some(claim) = identify(leaf) else {
-            return refuse("it is not a member's".to_owned());
+            return refuse("it is not a member certificate".to_owned());
         };
         if let Some(claimed) = claim.id
             && claimed != id
         {
-            return refuse(format!("it is member {claimed:x}'s, not member {id:x}'s"));
+            return refuse(format!("it was issued to member {claimed:x}, not to member {id:x}"));
         }
         let Some(claimed) = claim.name else { return Ok(()) };
         let roster = self.roster.load();
         let known = roster.nodes.get(&id).map_or("", |node| node.name.as_str());
         for expected in [name, known] {
             if !expected.is_empty() && !name_fits(&claimed, expected) {
-                return refuse(format!("it is {claimed}'s, not {expected}'s"));
+                return refuse(format!("it was issued to {claimed}, not to {expected}"));
             }
         }
         if name.is_empty() && known.is_empty() {
-            return refuse("the member has not said its name".to_owned());
+            return refuse("the member did not send its name".to_owned());
         }
         Ok(())
     }
 }
 
-/// Whether a certificate's name is the member's: the same, or the node's name in front of the
-/// `-<8 hex>` that a member's name ends with.
+/// Returns whether the name in a certificate matches a member name, either exactly or without the
+/// member name's `-<8 hex>` suffix.
 fn name_fits(claimed: &str, member: &str) -> bool {
     claimed == member
         || member.strip_prefix(claimed).and_then(|rest| rest.strip_prefix('-')).is_some_and(

@@ -1,7 +1,7 @@
-//! One outgoing connection to a peer: opened when it is needed, opened again when it breaks.
+//! An outgoing connection to a peer, opened on demand and reopened when it breaks.
 //!
-//! Requests are numbered and answered in any order. A request that never left is told apart from
-//! one whose answer was lost: only the first may be tried again without asking.
+//! Requests are numbered, and responses can arrive in any order. A request that was never sent is
+//! distinguished from one whose response was lost, because only the former is safe to retry.
 
 use std::collections::HashMap;
 use std::io;
@@ -29,34 +29,34 @@ use super::outbox::Outbox;
 use super::wire::{self, About, Frame, Kind, Lane, Refusal, VERSION, Welcome};
 use crate::store::types::MemberId;
 
-/// How long connecting, TLS and greeting may take together.
+/// The total timeout for connecting, TLS and the peer handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a member that starts waits for a peer's word.
+/// The time a starting member waits for a peer's response.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// An open connection is pinged this often; an answer proves that the peer is there.
+/// The ping interval on an open connection. A response proves that the peer is alive.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection on which nothing came in for so long is given up.
+/// A connection is closed if nothing is received for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The number of a ping that nobody waits for; requests are numbered from 1.
+/// The request ID of keep-alive pings, which have no waiter. Other requests are numbered from 1.
 const PING_ID: u64 = 0;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Why a request got no answer.
+/// The reason why a request got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    /// It never left this member.
+    /// The request was never sent.
     #[error("{0}")]
     NotSent(Arc<str>),
-    /// It left; whether it arrived is not known.
-    #[error("the connection was lost before the answer came")]
+    /// The request was sent, but may not have arrived.
+    #[error("the connection was lost before the response arrived")]
     Lost,
-    /// The peer could not do it.
+    /// The peer failed to handle the request.
     #[error("{0}")]
     Failed(String),
 }
 
-/// A peer's answer: the reply's body, or why there is none.
+/// The body of a peer's response, or the error.
 pub(crate) type Answer = Result<Bytes, CallError>;
 
 struct Call {
@@ -74,7 +74,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A link that connects when it is first used.
+    /// Creates a link that connects on first use.
     pub(crate) fn new(
         context: Arc<Context>,
         target: MemberId,
@@ -92,18 +92,18 @@ impl Link {
         }
     }
 
-    /// Whether the link leads to where `node` is now.
+    /// Returns whether the link uses the current addresses of `node`.
     pub(crate) fn leads_to(&self, node: &MemberNode) -> bool {
         self.node.addresses == node.addresses
     }
 
-    /// A number for a request.
+    /// Allocates a request ID.
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Queues a frame made with a number of [`Self::next_id`]. Frames leave in the order of these
-    /// calls. The receiver errs only when the link was dropped.
+    /// Queues a frame built with an ID from [`Self::next_id`]. Frames are sent in call order. The
+    /// receiver fails only if the link was dropped.
     pub(crate) fn send(&self, id: u64, frame: Bytes) -> oneshot::Receiver<Answer> {
         let (reply, answer) = oneshot::channel();
         if let Err(unsent) = self.calls.send(Call { id, frame, reply }) {
@@ -112,12 +112,12 @@ impl Link {
         answer
     }
 
-    /// Sends a frame and waits for the answer.
+    /// Sends a frame and waits for the response.
     pub(crate) async fn call(&self, id: u64, frame: Bytes) -> Answer {
         self.send(id, frame).await.unwrap_or(Err(CallError::Lost))
     }
 
-    /// Asks whether the member is there.
+    /// Pings the member.
     pub(crate) async fn ping(&self) -> Answer {
         let id = self.next_id();
         self.call(id, wire::frame_raw(Kind::Ping, id, &[])).await
@@ -130,7 +130,7 @@ impl Link {
     }
 }
 
-/// What the link's task needs to connect.
+/// The connection parameters of a link's task.
 struct Dialer {
     context: Arc<Context>,
     target: MemberId,
@@ -151,7 +151,7 @@ impl Dialer {
                     tracing::debug!(peer = self.target, lane = ?self.lane, %error, "link lost");
                 }
                 Err(error) => {
-                    tracing::debug!(peer = self.target, lane = ?self.lane, %error, "no link");
+                    tracing::debug!(peer = self.target, lane = ?self.lane, %error, "cannot connect to peer");
                     let why: Arc<str> =
                         format!("member {:x} cannot be reached: {error}", self.target).into();
                     let refuse = |call: Call| {
@@ -177,7 +177,7 @@ impl Dialer {
     }
 
     async fn connect(&self) -> io::Result<Stream> {
-        let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "it has no peer address");
+        let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the member has no peer address");
         for address in &self.addresses {
             match timeout(CONNECT_TIMEOUT, self.connect_to(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
@@ -200,13 +200,13 @@ impl Dialer {
         let mut frames = FramedRead::new(&mut stream, wire::codec());
         let bytes = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         if !frames.read_buffer().is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it spoke before it was asked"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer sent unexpected data after the handshake"));
         }
         self.greeted(&wire::parse(bytes)?, &stream)?;
         Ok(stream)
     }
 
-    /// Looks at the peer's answer to the greeting.
+    /// Checks the peer's handshake response.
     fn greeted(&self, frame: &Frame, stream: &Stream) -> io::Result<()> {
         let denied = |refusal: Refusal| io::Error::new(io::ErrorKind::PermissionDenied, refusal);
         match frame.kind {
@@ -228,12 +228,12 @@ impl Dialer {
                 }
                 Err(denied(refusal))
             }
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it did not greet")),
+            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected handshake response from the peer")),
         }
     }
 }
 
-/// A connection to a peer's `host:port`, on which nothing was said yet.
+/// Opens a connection to a peer's `host:port`, without the peer handshake.
 async fn open(address: &str, tls: Option<&PeerTls>) -> io::Result<Stream> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
@@ -245,7 +245,7 @@ async fn open(address: &str, tls: Option<&PeerTls>) -> io::Result<Stream> {
     Ok(Either::Right(connector.connect(name, tcp).await?))
 }
 
-/// Asks whoever listens on a peer's `host:port` which cluster it is of and who its members are.
+/// Queries the peer at `host:port` for its cluster ID and members.
 pub async fn who_is_there(address: &str, tls: Option<&PeerTls>) -> io::Result<About> {
     let asked = async {
         let mut stream = open(address, tls).await?;
@@ -256,14 +256,14 @@ pub async fn who_is_there(address: &str, tls: Option<&PeerTls>) -> io::Result<Ab
         let frame = wire::parse(bytes)?;
         match frame.kind {
             Kind::Reply => Ok(wire::body_of(&frame.body)?),
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it does not tell who it is")),
+            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected response to the cluster info request")),
         }
     };
     timeout(CONNECT_TIMEOUT, asked).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Asks the peers whether another cluster took the place of this member's; before it takes part in
-/// anything. Who does not answer in [`PROBE_TIMEOUT`] does not count.
+/// Checks with the peers, before this member participates in Raft, whether its cluster has been
+/// replaced. Peers that do not respond within [`PROBE_TIMEOUT`] are ignored.
 pub(crate) async fn probe(context: &Arc<Context>, peers: Vec<(MemberId, Vec<String>)>) {
     let asked = peers.into_iter().map(|(target, addresses)| {
         let dialer = Dialer { context: context.clone(), target, addresses, lane: Lane::Urgent };
@@ -272,7 +272,7 @@ pub(crate) async fn probe(context: &Arc<Context>, peers: Vec<(MemberId, Vec<Stri
     futures::future::join_all(asked).await;
 }
 
-/// Requests without an answer yet, and when the ping was sent that is on its way.
+/// The requests that await a response, and the send time of the outstanding ping.
 #[derive(Default)]
 struct Pending {
     replies: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
@@ -280,7 +280,7 @@ struct Pending {
 }
 
 impl Dialer {
-    /// Runs a connection until it breaks or the link is dropped; gives the reason.
+    /// Runs a connection until it breaks or the link is dropped, and returns the reason.
     async fn drive(
         &self,
         stream: Stream,
@@ -307,7 +307,7 @@ impl Dialer {
             result = read(reader, &pending, on_frame, on_ping) => result,
             result = write(writer, first, calls, &pending, |n| traffic.sent(self.target, n)) => result,
             () = silent(|| elapsed().saturating_sub(heard.load(Ordering::Relaxed))) => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "nothing was heard from it"))
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"))
             }
         };
         for (_, reply) in pending.replies.into_inner() {
@@ -316,11 +316,11 @@ impl Dialer {
         }
         result
             .err()
-            .unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "it was closed"))
+            .unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed"))
     }
 }
 
-/// A peer that is connected, until this is dropped.
+/// A guard that reports a peer as connected until it is dropped.
 struct Presence<'a>(&'a Dialer);
 
 impl<'a> Presence<'a> {
@@ -358,7 +358,7 @@ async fn read(
             Kind::Failed => {
                 Err(CallError::Failed(String::from_utf8_lossy(&frame.body).into_owned()))
             }
-            _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "not a reply")),
+            _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a reply frame")),
         };
         let _ = reply.send(answer);
     }
@@ -400,7 +400,7 @@ async fn write(
     }
 }
 
-/// Ends when the peer has been silent for too long.
+/// Completes when the peer has been silent for too long.
 async fn silent(silence: impl Fn() -> u64) {
     let limit = u64::try_from(SILENCE_MAX.as_millis()).unwrap_or(u64::MAX);
     while silence() < limit {

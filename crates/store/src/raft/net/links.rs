@@ -22,8 +22,8 @@ impl Links {
         Self { context, open: Mutex::default() }
     }
 
-    /// The link to a member; a new one when the member's addresses have changed. The roster knows
-    /// where a member is better than who asks, whose `node` may be of an earlier membership.
+    /// Returns the link to a member, replacing it if the member's addresses changed. The roster
+    /// takes precedence over `node`, which may come from an earlier membership.
     pub(crate) fn get(&self, target: MemberId, node: &MemberNode, lane: Lane) -> Arc<Link> {
         let roster = self.context.roster.load();
         let node = roster.nodes.get(&target).unwrap_or(node);
@@ -38,15 +38,15 @@ impl Links {
         link
     }
 
-    /// The link to a member of the roster.
+    /// Returns the link to a member of the roster.
     pub(crate) fn to(&self, target: MemberId, lane: Lane) -> Option<Arc<Link>> {
         let roster = self.context.roster.load();
         let node = roster.nodes.get(&target)?;
         Some(self.get(target, node, lane))
     }
 
-    /// Opens what an election or a client's request would have to wait for, and closes the links
-    /// to members that are gone.
+    /// Opens the links that elections and client requests need in advance, and closes links to
+    /// removed members.
     pub(crate) fn tend(&self) {
         let roster = self.context.roster.load_full();
         self.open.lock().retain(|(target, _), _| roster.nodes.contains_key(target));

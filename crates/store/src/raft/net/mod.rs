@@ -1,8 +1,9 @@
-//! Members talking to each other: frames over mutual TLS, on the peer port.
+//! The peer transport: frames over mutual TLS on the peer port.
 //!
-//! [`wire`] is what a frame looks like, [`identity`] who may speak, [`link`] one outgoing
-//! connection, [`links`] all of them, [`server`] the incoming ones, `outbox` how both write, and [`network`] openraft's view
-//! of it all; [`traffic`] is told what passes. Knows nothing of the log and the state.
+//! [`wire`] defines the frame format, [`identity`] authenticates peers, [`link`] is one outgoing
+//! connection and [`links`] the set of them, [`server`] handles incoming connections, `outbox`
+//! buffers writes, [`network`] implements openraft's network traits, and [`traffic`] reports
+//! metrics. This module is independent of the log and the state.
 
 pub(crate) mod identity;
 pub(crate) mod link;

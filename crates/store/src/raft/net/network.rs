@@ -1,4 +1,4 @@
-//! openraft's view of the peers: its calls as frames on links.
+//! Implements openraft's network traits by sending frames over links.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -27,11 +27,11 @@ use super::traffic::{Passage, Way};
 use super::wire::{self, Kind, Lane, WireError};
 use crate::store::types::MemberId;
 
-/// Append requests on their way to one peer at the same time.
+/// The maximum number of append requests in flight to one peer.
 const APPEND_WINDOW: usize = 64;
-/// Snapshot chunks on their way to one peer at the same time.
+/// The maximum number of snapshot chunks in flight to one peer.
 const SNAPSHOT_WINDOW: usize = 8;
-/// Bytes of a snapshot in one frame.
+/// The number of snapshot bytes per frame.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -71,7 +71,7 @@ impl Peer {
         self.links.get(self.target, &self.node, lane)
     }
 
-    /// One question and its answer, both postcard, on the urgent lane.
+    /// Sends a request on the urgent lane and returns the response, both encoded with postcard.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         kind: Kind,
@@ -132,8 +132,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         wire::body_of(&body).map_err(|error| garbled(&error))
     }
 
-    /// Keeps up to [`APPEND_WINDOW`] requests on the way. Frames leave in the order in which the
-    /// requests come, and the answers are given in that order.
+    /// Keeps up to [`APPEND_WINDOW`] requests in flight. Frames are sent and responses are yielded
+    /// in request order.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -209,7 +209,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// Why a snapshot was not sent.
+/// A failure to send a snapshot.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
     #[error(transparent)]
@@ -243,12 +243,13 @@ fn stream_result(
     last: Option<LogId>,
 ) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
     if response.is_conflict() && previous.is_none() {
-        return Err(NetworkError::from_string("a conflict before the first entry").into());
+        return Err(NetworkError::from_string("the peer reported a conflict before the first log entry").into());
     }
     Ok(response.into_stream_result(previous, last))
 }
 
-/// A peer that cannot be reached is tried again after a while, a lost connection at once.
+/// Converts a call error, so that openraft retries an unreachable peer after a backoff and a lost
+/// connection immediately.
 fn failed(error: &CallError) -> RpcError {
     match error {
         CallError::NotSent(_) | CallError::Failed(_) => {
@@ -262,7 +263,7 @@ fn garbled(error: &WireError) -> RpcError {
     Unreachable::from_string(error.to_string()).into()
 }
 
-/// The body of a reply.
+/// Builds a reply frame.
 pub(crate) fn reply<T: Serialize>(id: u64, value: &T) -> Result<Bytes, WireError> {
     wire::frame_of(Kind::Reply, id, value)
 }

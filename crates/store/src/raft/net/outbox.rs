@@ -1,4 +1,4 @@
-//! Frames on their way out: small ones are gathered and written together, large ones are written as they are.
+//! Buffers outgoing frames: small ones are coalesced, and large ones are written directly.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 use super::wire::WRITE_BYTES;
 
-/// What is to be written.
+/// A write buffer for frames.
 pub(super) struct Outbox<W> {
     writer: W,
     gathered: BytesMut,
@@ -20,7 +20,8 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         Self { writer, gathered: BytesMut::new(), taken: 0 }
     }
 
-    /// Takes a frame. A large one is not copied: a buffer that grew with it would stay.
+    /// Adds a frame. Large frames are not copied, because the buffer would keep its enlarged
+    /// capacity.
     pub(super) async fn push(&mut self, frame: &Bytes) -> io::Result<()> {
         self.taken += frame.len();
         if frame.len() < WRITE_BYTES {
@@ -31,12 +32,12 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         self.writer.write_all(frame).await
     }
 
-    /// Whether so much was taken that it should be flushed.
+    /// Returns whether enough bytes were added to warrant a flush.
     pub(super) fn is_full(&self) -> bool {
         self.taken >= WRITE_BYTES
     }
 
-    /// Sends all that was taken; gives how many bytes.
+    /// Sends all added frames and returns their size in bytes.
     pub(super) async fn flush(&mut self) -> io::Result<usize> {
         self.write_gathered().await?;
         self.writer.flush().await?;

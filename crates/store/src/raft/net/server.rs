@@ -1,4 +1,4 @@
-//! The incoming connections: who is there, what they ask, the answers.
+//! Handles incoming peer connections: the handshake, requests and responses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,16 +29,16 @@ use super::wire::{self, About, Frame, Hello, Kind, Lane};
 use crate::store::state::State;
 use crate::store::types::MemberId;
 
-/// How long TLS and greeting may take together.
+/// The total timeout for TLS and the peer handshake.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Peers ping every second; a connection that is silent for so long has nobody at its end.
+/// Peers ping every second, so a connection that is silent for this long is dead.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Handshakes at the same time.
+/// The maximum number of concurrent handshakes.
 const GREETINGS_MAX: usize = 64;
-/// Requests of one connection that are worked on at the same time.
+/// The maximum number of concurrent requests per connection.
 const IN_FLIGHT_MAX: usize = 4096;
 
-/// What a snapshot begins with on the wire.
+/// The header that starts a snapshot transfer.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) vote: Vote,
@@ -50,9 +50,8 @@ type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 type Frames = FramedRead<ReadHalf<Stream>, tokio_util::codec::LengthDelimitedCodec>;
 type Replies = mpsc::Sender<Bytes>;
 
-/// Greets whoever comes, and no more than that, until it is dropped. Members that start together ask
-/// each other whether their cluster still is one; none of them must wait for the others to have
-/// started.
+/// Serves only handshakes until the future is dropped. Members that start at the same time probe
+/// each other for a replaced cluster, and must not wait for each other's startup to finish.
 pub(crate) async fn greet_all(listener: &TcpListener, context: &Context, state: &State) {
     let acceptor = acceptor(context);
     let mut greetings = FuturesUnordered::new();
@@ -71,21 +70,21 @@ fn acceptor(context: &Context) -> Option<TlsAcceptor> {
     context.tls.as_ref().map(|tls| TlsAcceptor::from(tls.server.clone()))
 }
 
-/// The next connection.
+/// Accepts the next connection.
 async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
             Err(error) => {
-                // Out of file descriptors, most likely: wait for some to come back.
-                tracing::warn!(%error, "cannot accept a peer");
+                // Most likely out of file descriptors: wait for some to be released.
+                tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
 }
 
-/// Takes connections until it is dropped.
+/// Serves connections until the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
     let acceptor = acceptor(&shared.links.context);
     let greetings = Arc::new(Semaphore::new(GREETINGS_MAX));
@@ -124,7 +123,8 @@ fn log_end(peer: SocketAddr, error: &io::Error) {
     }
 }
 
-/// A peer that may speak; `None` for one that only asked who is there.
+/// Performs the handshake and returns the admitted peer, or `None` if the peer only requested
+/// cluster info.
 async fn greet(
     tcp: TcpStream,
     acceptor: Option<&TlsAcceptor>,
@@ -150,7 +150,7 @@ async fn greet(
         return Ok(None);
     }
     if frame.kind != Kind::Hello {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it did not greet"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not start with a handshake"));
     }
     let hello: Hello = wire::body_of(&frame.body)?;
     let admitted = context.admit(&hello, certificates.as_deref());
@@ -216,8 +216,8 @@ async fn write(
     Ok(())
 }
 
-/// Works on requests side by side. They reach openraft in the order in which they came: a request
-/// is first polled in the order of arrival, and the first poll hands it over.
+/// Handles requests concurrently. They reach openraft in arrival order, because each request is
+/// submitted on its first poll, and first polls happen in that order.
 async fn take_requests(
     from: MemberId,
     mut frames: Frames,
@@ -242,12 +242,12 @@ async fn take_requests(
     }
 }
 
-/// Counts a frame. A member that is removed while it is connected has to greet again, and is refused
-/// then.
+/// Counts a received frame, and fails if the sender has been removed. The sender must then repeat
+/// the handshake, which is refused.
 fn took(shared: &Shared, from: MemberId, frame: &Frame) -> io::Result<()> {
     shared.links.context.traffic.received(from, frame.length());
     if shared.links.context.is_removed(from) {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it was removed"));
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer was removed from the cluster"));
     }
     Ok(())
 }
@@ -282,7 +282,7 @@ async fn try_answer(
     })
 }
 
-/// Takes snapshots, one after the other: a head, chunks, an end.
+/// Receives snapshots sequentially, each as a header, chunks and an end frame.
 async fn take_snapshots(
     from: MemberId,
     mut frames: Frames,
@@ -296,7 +296,7 @@ async fn take_snapshots(
         let frame = match take_piece(shared, from, &mut receiving, frame).await {
             Ok(frame) => frame,
             Err(error) => {
-                tracing::warn!(%error, "cannot take a snapshot from a peer");
+                tracing::warn!(%error, "cannot receive a snapshot from a peer");
                 receiving = None;
                 wire::frame_raw(Kind::Failed, id, error.to_string().as_bytes())
             }
@@ -314,7 +314,7 @@ async fn take_piece(
     receiving: &mut Option<(SnapshotHead, Receiving, Passage)>,
     frame: Frame,
 ) -> io::Result<Bytes> {
-    let misplaced = || io::Error::new(io::ErrorKind::InvalidData, "no snapshot was begun");
+    let misplaced = || io::Error::new(io::ErrorKind::InvalidData, "no snapshot transfer is in progress");
     match frame.kind {
         Kind::Ping => {}
         Kind::SnapshotBegin => {

@@ -1,11 +1,11 @@
-//! What passes between this member and its peers, as whoever counts it is told.
+//! Observer hooks for the traffic between this member and its peers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::store::types::MemberId;
 
-/// Which way something goes, as seen from this member.
+/// The direction of a transfer, relative to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     /// To the peer.
@@ -14,29 +14,30 @@ pub enum Way {
     In,
 }
 
-/// Is told of all that passes. It is told on the way of every message, so it must only count.
+/// An observer of peer traffic. Its methods are called for every message, so they should only
+/// update counters.
 pub trait Traffic: Send + Sync {
-    /// The connection that votes and heartbeats take is open.
+    /// Called when the connection for votes and heartbeats opens.
     fn connected(&self, peer: MemberId);
-    /// It broke.
+    /// Called when the connection for votes and heartbeats breaks.
     fn disconnected(&self, peer: MemberId);
-    /// So many bytes were given to the network.
+    /// Called with the number of bytes written to the network.
     fn sent(&self, to: MemberId, bytes: usize);
-    /// A message could not be sent, or the connection broke before it was answered.
+    /// Called when a message could not be sent, or the connection broke before the response.
     fn send_failed(&self, to: MemberId);
-    /// So many bytes came.
+    /// Called with the number of bytes received.
     fn received(&self, from: MemberId, bytes: usize);
-    /// A connection of the peer's broke.
+    /// Called when an incoming connection from the peer breaks.
     fn receive_failed(&self, from: MemberId);
-    /// How long an answer to the simplest question took.
+    /// Called with the round-trip time of a ping.
     fn round_trip(&self, to: MemberId, took: Duration);
-    /// A snapshot is on its way.
+    /// Called when a snapshot transfer starts.
     fn snapshot_begins(&self, peer: MemberId, way: Way);
-    /// It arrived after so long, or not at all.
+    /// Called when a snapshot transfer ends, with its duration, or `None` if it failed.
     fn snapshot_ends(&self, peer: MemberId, way: Way, took: Option<Duration>);
 }
 
-/// Nobody counts.
+/// An observer that does nothing.
 impl Traffic for () {
     fn connected(&self, _: MemberId) {}
     fn disconnected(&self, _: MemberId) {}
@@ -49,7 +50,7 @@ impl Traffic for () {
     fn snapshot_ends(&self, _: MemberId, _: Way, _: Option<Duration>) {}
 }
 
-/// A snapshot on its way; one that is dropped did not arrive.
+/// A guard for a snapshot transfer. Dropping it without marking it as arrived reports a failure.
 pub(crate) struct Passage {
     traffic: Arc<dyn Traffic>,
     peer: MemberId,
@@ -59,14 +60,14 @@ pub(crate) struct Passage {
 }
 
 impl Passage {
-    /// One begins.
+    /// Reports the start of a transfer.
     pub(crate) fn begin(traffic: &Arc<dyn Traffic>, peer: MemberId, way: Way) -> Self {
         traffic.snapshot_begins(peer, way);
         let traffic = Arc::clone(traffic);
         Self { traffic, peer, way, began: Instant::now(), arrived: false }
     }
 
-    /// It arrived.
+    /// Reports that the transfer succeeded.
     pub(crate) fn arrived(mut self) {
         self.arrived = true;
     }

@@ -1,8 +1,8 @@
-//! Frames between members, and what stands in them.
+//! The frame format of the peer protocol.
 //!
-//! A frame is its length (u32), a kind, a request number (u64) and a body; numbers are little
-//! endian. A reply carries the number of its request. Small bodies are postcard; log entries are
-//! laid out by hand so that their payload is copied once.
+//! A frame consists of its length (u32), a kind, a request ID (u64) and a body; integers are little
+//! endian. A reply carries the ID of its request. Small bodies use postcard; log entries have a
+//! custom layout so that their payload is copied only once.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::AppendEntriesRequest;
@@ -13,23 +13,24 @@ use super::super::entry;
 use super::super::types::{LogId, TypeConfig, Vote};
 use crate::store::types::{ClusterId, MemberId, MemberRecord};
 
-/// Changes when a frame of one release cannot be read by another.
+/// The protocol version. It changes when frames become incompatible between releases.
 pub(crate) const VERSION: u16 = 1;
 
-/// Largest frame taken from a peer, in bytes: a batch of entries, each up to the largest request.
+/// The maximum size in bytes of a frame from a peer: a batch of entries, each up to the maximum
+/// request size.
 pub(crate) const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Payloads up to this size get a buffer of their own, so that one value that lives on does not
+/// Payloads up to this size are copied into their own buffer, so that one long-lived value does not
 /// keep a whole frame in memory.
 const COPY_BYTES_MAX: usize = 16 * 1024;
 
-/// Frames that wait at the same time leave together, up to about this many bytes: each write costs
-/// a system call and a TLS record.
+/// Queued frames are coalesced up to about this many bytes, because each write costs a system call
+/// and a TLS record.
 pub(crate) const WRITE_BYTES: usize = 64 * 1024;
 
 const HEADER_BYTES: usize = 4 + 1 + 8;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -75,7 +76,8 @@ impl Kind {
     }
 }
 
-/// What a connection is used for: kinds of traffic that must not wait for each other have one each.
+/// The traffic class of a connection. Each class has its own connection, so that classes do not
+/// block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Lane {
     /// Heartbeats, votes, transfer of leadership.
@@ -84,7 +86,7 @@ pub(crate) enum Lane {
     Append,
     /// Snapshots.
     Snapshot,
-    /// Requests of clients, sent on to the leader.
+    /// Client requests forwarded to the leader.
     Client,
 }
 
@@ -99,31 +101,31 @@ pub(crate) struct Hello {
     pub(crate) lane: Lane,
 }
 
-/// Answer to the question who is there, which may stand in place of a `Hello`: what a member that
-/// knows only addresses needs to find its own number.
+/// The response to a cluster info request, which can be sent instead of a `Hello`. It lets a member
+/// that knows only addresses find its own ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its members, as the one that was asked knows them.
+    /// The members known to the responding peer.
     pub members: Vec<MemberRecord>,
 }
 
-/// Answer to a [`Hello`] that is welcome.
+/// The response to an accepted [`Hello`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     pub(crate) id: MemberId,
     pub(crate) name: String,
 }
 
-/// Answer to a [`Hello`] that is not.
+/// The response to a rejected [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("it speaks version {0} of the peer protocol")]
+    #[error("the peer uses version {0} of the peer protocol")]
     Version(u16),
-    #[error("it belongs to another cluster")]
+    #[error("the peer belongs to another cluster")]
     Cluster,
-    #[error("it is member {0:x}")]
+    #[error("the peer is member {0:x}, not the expected member")]
     Member(MemberId),
     #[error("the certificate does not belong to the member: {0}")]
     Certificate(String),
@@ -145,7 +147,7 @@ struct AppendHead {
     count: u32,
 }
 
-/// A frame that came in.
+/// A received frame.
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) kind: Kind,
@@ -154,20 +156,20 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Bytes on the wire.
+    /// Returns the size of the frame on the wire, in bytes.
     pub(crate) fn length(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 }
 
-/// Bytes that are not what they should be; the connection they came on is closed.
+/// A malformed frame. The connection on which it arrived is closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("a frame ends too early")]
+    #[error("truncated frame")]
     Short,
-    #[error("frame kind {0} is not known")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
-    #[error("a frame's body is not readable: {0}")]
+    #[error("cannot decode a frame body: {0}")]
     Body(#[from] postcard::Error),
     #[error(transparent)]
     Entry(#[from] entry::EntryError),
@@ -188,7 +190,7 @@ pub(crate) fn codec() -> LengthDelimitedCodec {
         .new_codec()
 }
 
-/// A whole frame, length included, with the body that `write` appends.
+/// Builds a complete frame, including its length, with the body that `write` appends.
 pub(crate) fn frame(
     kind: Kind,
     id: u64,
@@ -207,18 +209,18 @@ pub(crate) fn frame(
     out.freeze()
 }
 
-/// A frame whose body is `value` in postcard.
+/// Builds a frame whose body is `value` encoded with postcard.
 pub(crate) fn frame_of<T: Serialize>(kind: Kind, id: u64, value: &T) -> Result<Bytes, WireError> {
     let body = postcard::to_stdvec(value)?;
     Ok(frame(kind, id, body.len(), |out| out.put_slice(&body)))
 }
 
-/// A frame with a body of plain bytes.
+/// Builds a frame with a raw body.
 pub(crate) fn frame_raw(kind: Kind, id: u64, body: &[u8]) -> Bytes {
     frame(kind, id, body.len(), |out| out.put_slice(body))
 }
 
-/// Reads what [`codec`] gave.
+/// Parses a frame produced by [`codec`].
 pub(crate) fn parse(bytes: BytesMut) -> Result<Frame, WireError> {
     let mut bytes = bytes.freeze();
     if bytes.len() < HEADER_BYTES - 4 {
@@ -235,7 +237,7 @@ pub(crate) fn body_of<T: DeserializeOwned>(body: &[u8]) -> Result<T, WireError> 
     Ok(postcard::from_bytes(body)?)
 }
 
-/// An append request as a frame.
+/// Encodes an append request as a frame.
 pub(crate) fn append_frame(
     id: u64,
     request: &AppendEntriesRequest<TypeConfig>,
@@ -286,7 +288,7 @@ pub(crate) fn read_append(mut body: Bytes) -> Result<AppendEntriesRequest<TypeCo
     })
 }
 
-/// Takes a piece that begins with its length.
+/// Splits off a length-prefixed field.
 fn take(body: &mut Bytes) -> Result<Bytes, WireError> {
     if body.len() < 4 {
         return Err(WireError::Short);
@@ -305,7 +307,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        // Mostly small numbers: they are kinds and lengths that lead further in.
+        // Prefer small numbers: as valid kinds and lengths, they reach deeper into the parser.
         #[test]
         fn no_bytes_of_a_peer_make_it_panic(
             bytes in proptest::collection::vec(prop_oneof![4 => Just(0), 3 => 0..24_u8, 1 => any::<u8>()], 0..120),

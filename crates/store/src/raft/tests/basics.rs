@@ -1,4 +1,4 @@
-//! What works when nothing breaks.
+//! Tests of normal operation without failures.
 
 use super::cluster::{Cluster, eventually, revision};
 use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
@@ -30,7 +30,7 @@ async fn one_member_that_was_killed_reads_all_it_acknowledged_at_once() {
         }
         cluster.kill(1);
         cluster.start(1).await;
-        // Whatever it says before it leads again is no answer.
+        // Ignore errors until the member is the leader again.
         let read = async || cluster.get(1, &key).await.ok();
         let value = loop {
             if let Some(value) = read().await {
@@ -60,7 +60,7 @@ async fn followers_forward_writes_and_read_their_own() {
     for id in 1..=3 {
         let key = format!("from{id}");
         cluster.put(id, &key, "x").await.unwrap();
-        assert_eq!(cluster.peek(id, &key).as_deref(), Some("x"), "applied where it was asked");
+        assert_eq!(cluster.peek(id, &key).as_deref(), Some("x"), "the write is applied on the member that received it");
         for reader in 1..=3 {
             assert_eq!(cluster.read(reader, &key).await.as_deref(), Some("x"));
         }

@@ -1,4 +1,4 @@
-//! A cluster to make trouble for.
+//! An in-process test cluster with fault injection.
 
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
@@ -19,10 +19,10 @@ use crate::store::state::State;
 use crate::store::types::{Command, KeyRange, MemberId, MemberRecord, Put, RangeQuery, Reply};
 use crate::store::wal::WalError;
 
-/// Generous: the tests run beside others on small machines.
+/// A generous timeout, because the tests run in parallel on small machines.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How often [`in_one_round`] tries.
+/// The maximum number of attempts made by [`in_one_round`].
 const ROUNDS_MAX: usize = 5;
 
 pub(super) const CLUSTER: u64 = 0xc1a5;
@@ -31,12 +31,12 @@ pub(super) struct Member {
     pub(super) id: MemberId,
     pub(super) dir: tempfile::TempDir,
     pub(super) proxy: Proxy,
-    /// In the place of a log on disk.
+    /// An in-memory replacement for the log on disk.
     pub(super) journal: Option<MemJournal>,
     pub(super) up: Option<Up>,
 }
 
-/// A member that runs.
+/// A running member.
 pub(super) struct Up {
     runtime: Runtime,
     pub(super) node: Arc<RaftNode>,
@@ -48,7 +48,7 @@ pub(super) struct Cluster {
     pub(super) blocked: Arc<Blocked>,
     pub(super) members: BTreeMap<MemberId, Member>,
     pub(super) snapshot_count: u64,
-    /// What the members told of their connections.
+    /// The traffic counters of each member.
     pub(super) tallies: BTreeMap<MemberId, Arc<Tally>>,
 }
 
@@ -69,14 +69,14 @@ impl Cluster {
         }
     }
 
-    /// One running voter.
+    /// Starts a cluster with one voter.
     pub(super) async fn of_one() -> Self {
         let mut cluster = Self::new();
         cluster.begin().await;
         cluster
     }
 
-    /// Starts the first member as a cluster of its own.
+    /// Starts the first member as a single-member cluster.
     pub(super) async fn begin(&mut self) {
         self.create(1).await;
         self.start(1).await;
@@ -85,7 +85,7 @@ impl Cluster {
         self.leader().await;
     }
 
-    /// `size` running voters.
+    /// Starts a cluster with `size` voters.
     pub(super) async fn of(size: u64) -> Self {
         let mut cluster = Self::of_one().await;
         for id in 2..=size {
@@ -95,7 +95,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes room for a member.
+    /// Creates the directory and proxy for a member.
     pub(super) async fn create(&mut self, id: MemberId) {
         let proxy = Proxy::start(id, self.blocked.clone()).await;
         let dir = tempfile::tempdir().unwrap();
@@ -117,7 +117,7 @@ impl Cluster {
         self.join_created(id, voter).await;
     }
 
-    /// As [`Self::join`], for a member that there is room for.
+    /// Like [`Self::join`], for a member that was already created.
     pub(super) async fn join_created(&mut self, id: MemberId, voter: bool) {
         let record = self.record(id);
         let leader = self.leader().await;
@@ -146,7 +146,7 @@ impl Cluster {
         }
     }
 
-    /// How often `id` was told `what` of `peer`.
+    /// Returns the value of the traffic counter `what` for `peer` on member `id`.
     pub(super) fn told(&self, id: MemberId, what: &'static str, peer: MemberId) -> usize {
         self.tallies[&id].of(what, peer)
     }
@@ -174,18 +174,18 @@ impl Cluster {
             };
             match started.await.unwrap() {
                 Ok(node) => break (Arc::new(node), state),
-                // The tasks of the run before are still being taken down.
+                // The tasks of the previous run are still shutting down.
                 Err(StartError::Wal(WalError::InUse { .. })) => {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
-                Err(error) => panic!("member {id} does not start: {error}"),
+                Err(error) => panic!("cannot start member {id}: {error}"),
             }
         };
         *member.proxy.upstream.lock() = Some(node.local_addresses()[0]);
         member.up = Some(Up { runtime, node, state });
     }
 
-    /// Takes a member away at once.
+    /// Stops a member abruptly, like a crash.
     pub(super) fn kill(&mut self, id: MemberId) {
         let member = self.members.get_mut(&id).unwrap();
         *member.proxy.upstream.lock() = None;
@@ -207,7 +207,7 @@ impl Cluster {
         self.node(id).status().borrow().clone()
     }
 
-    /// Runs something where the member's tasks run.
+    /// Runs a future on the member's runtime.
     pub(super) async fn on<T: Send + 'static>(
         &self,
         id: MemberId,
@@ -229,7 +229,7 @@ impl Cluster {
         up.map(|member| member.id).collect()
     }
 
-    /// The leader that a majority of those that run agrees on.
+    /// Waits for a leader among the running members and returns it.
     pub(super) async fn leader(&self) -> MemberId {
         let running = self.running();
         self.leader_among(&running).await
@@ -266,8 +266,8 @@ impl Cluster {
         self.on(id, async move { node.propose(command).await }).await
     }
 
-    /// Has a member change the membership. A voter that was silent for an election time-out, as it may
-    /// be on a machine that has much to do, makes the cluster unhealthy until it is heard again.
+    /// Changes the membership through a member, retrying while the cluster is unhealthy. That
+    /// happens on a busy machine when a voter is silent for an election timeout.
     pub(super) async fn change<F>(&self, id: MemberId, ask: impl Fn(Arc<RaftNode>) -> F)
     where
         F: Future<Output = Result<(), ConsensusError>> + Send + 'static,
@@ -275,14 +275,14 @@ impl Cluster {
         self.insist(id, &ConsensusError::Unhealthy, ask).await;
     }
 
-    /// Reads linearizably; a time-out is no answer yet.
+    /// Reads linearizably, retrying on timeout.
     pub(super) async fn read(&self, id: MemberId, key: &str) -> Option<String> {
         let ask = |node: Arc<RaftNode>| async move { node.read_barrier().await };
         self.insist(id, &ConsensusError::Timeout, ask).await;
         self.peek(id, key)
     }
 
-    /// Asks a member again as long as it refuses for a reason that passes.
+    /// Retries a request on a member while it fails with the transient error `passing`.
     async fn insist<F>(
         &self,
         id: MemberId,
@@ -301,7 +301,7 @@ impl Cluster {
         }
     }
 
-    /// Reads linearizably, or says why not.
+    /// Reads linearizably, without retrying.
     pub(super) async fn get(
         &self,
         id: MemberId,
@@ -312,14 +312,14 @@ impl Cluster {
         Ok(self.peek(id, key))
     }
 
-    /// Reads what is there.
+    /// Reads the local state without a read barrier.
     pub(super) fn peek(&self, id: MemberId, key: &str) -> Option<String> {
         let range = KeyRange { key: Bytes::copy_from_slice(key.as_bytes()), end: Bytes::new() };
         let found = self.state(id).range(&RangeQuery { range, ..RangeQuery::default() }).unwrap();
         found.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
     }
 
-    /// Cuts members off from all others, both ways.
+    /// Partitions a member from all others, in both directions.
     pub(super) fn isolate(&self, id: MemberId) {
         let others = self.members.keys().copied().filter(|other| *other != id);
         let pairs = others.flat_map(|other| [(id, other), (other, id)]);
@@ -332,8 +332,8 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Waits until the members' threads have ended: they must not go on in a directory that is gone.
-    /// What waits in sled for its disk has all others of the process wait, too.
+    /// Waits for the members' threads to exit, so that they do not use a deleted directory. A
+    /// thread that blocks on disk I/O in sled blocks all other sled users in the process.
     fn drop(&mut self) {
         let running = self.members.values_mut().filter_map(|member| member.up.take());
         let ending = running.map(|Up { runtime, node, .. }| {
@@ -343,7 +343,7 @@ impl Drop for Cluster {
             })
         });
         for ended in ending.collect::<Vec<_>>() {
-            // A panic in it has been printed; the test has its own result.
+            // Any panic was already printed and does not affect the test result.
             let _ = ended.join();
         }
     }
@@ -364,22 +364,22 @@ pub(super) fn revision(applied: &Applied) -> i64 {
     }
 }
 
-/// Waits until something holds.
+/// Waits until a condition holds.
 pub(super) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(began.elapsed() < PATIENCE, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Does something until it goes well once. A machine that has much to do may upset a round by chance;
-/// what is wrong upsets each.
+/// Retries a scenario until it succeeds once. A busy machine can fail an attempt by chance, but a
+/// real bug fails all of them.
 pub(super) async fn in_one_round(what: &str, mut goes_well: impl AsyncFnMut() -> bool) {
     for _ in 0..ROUNDS_MAX {
         if goes_well().await {
             return;
         }
     }
-    panic!("in no round there was {what}");
+    panic!("no attempt produced {what}");
 }

@@ -1,4 +1,4 @@
-//! No acknowledged write is lost, whoever crashes when.
+//! Tests that no acknowledged write is lost, regardless of which members crash and when.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const WRITERS: usize = 4;
 /// Acknowledged writes: key to value and revision.
 type Acknowledged = Arc<Mutex<BTreeMap<String, (String, i64)>>>;
 
-/// Writes keys of its own through one member until told to stop; notes what was acknowledged.
+/// Writes unique keys through one member until `stop` is set, and records the acknowledged writes.
 async fn write(
     node: Arc<RaftNode>,
     prefix: String,
@@ -71,8 +71,8 @@ async fn no_acknowledged_write_is_lost_over_repeated_crashes() {
             cluster.start(id).await;
         }
         cluster.leader().await;
-        // A survivor's last write may be acknowledged any time from now on: what is so before a read is
-        // there at the read.
+        // A survivor's last write can still be acknowledged at any time. A read must see the writes
+        // acknowledged before it.
         let so_far = acknowledged.lock().clone();
         let last = so_far.values().map(|(_, revision)| *revision).max();
         for id in 1..=3 {
@@ -85,7 +85,7 @@ async fn no_acknowledged_write_is_lost_over_repeated_crashes() {
     }
     assert!(!acknowledged.lock().is_empty(), "nothing was ever acknowledged");
     let revision = cluster.state(1).revision();
-    // The last of it may be a survivor's late write, which the others have when they are read.
+    // The last revision may be a survivor's late write. Reading makes the other members apply it.
     for id in 1..=3 {
         cluster.read(id, "any").await;
     }

@@ -1,4 +1,4 @@
-//! What holds when something breaks.
+//! Tests of behaviour under failures.
 
 use std::time::Duration;
 
@@ -58,12 +58,12 @@ async fn a_leader_that_is_cut_off_stops_answering_and_rejoins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_that_was_cut_off_does_not_disturb_the_term() {
     let cluster = Cluster::of(3).await;
-    in_one_round("a term that goes on", async || {
+    in_one_round("an unchanged term", async || {
         let leader = cluster.leader().await;
         let follower = (1..=3).find(|id| *id != leader).unwrap();
         let term = cluster.put(leader, "k", "1").await.unwrap().term;
         cluster.isolate(follower);
-        // Long enough for several elections, if it held any.
+        // Long enough for several elections, if the follower started any.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let written = cluster.put(leader, "k", "2").await.unwrap();
         cluster.heal();
@@ -94,7 +94,7 @@ async fn a_broken_log_stops_the_member() {
     let rest: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let next = cluster.leader_among(&rest).await;
     cluster.put(next, "k", "3").await.unwrap();
-    eventually("the other to follow", || {
+    eventually("the remaining members to apply the write", || {
         rest.iter().all(|id| cluster.peek(*id, "k").as_deref() == Some("3"))
     })
     .await;
@@ -107,7 +107,7 @@ async fn a_leader_that_is_gone_is_named_no_more() {
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let last = (1..=3).find(|id| ![leader, follower].contains(id)).unwrap();
 
-    // A follower whose leader and whose quorum are gone.
+    // A follower that lost both its leader and the quorum.
     cluster.kill(last);
     cluster.kill(leader);
     cluster.until(follower, |status| status.leader.is_none()).await;
@@ -119,7 +119,8 @@ async fn a_leader_that_is_gone_is_named_no_more() {
     assert_eq!(added.unwrap_err(), ConsensusError::Unhealthy);
     assert_eq!(renewed.await.unwrap().unwrap_err(), ConsensusError::NoLeader);
 
-    // All is right again when they are back, also for the one that led, which leads no more by itself.
+    // The cluster recovers when the members return, including the old leader, which does not resume
+    // leadership on its own.
     cluster.start(leader).await;
     cluster.until(follower, |status| status.leader.is_some()).await;
     cluster.until(leader, |status| status.leader.is_some()).await;
@@ -127,7 +128,7 @@ async fn a_leader_that_is_gone_is_named_no_more() {
     cluster.until(last, |status| status.leader.is_some()).await;
     cluster.put(follower, "k", "1").await.unwrap();
 
-    // A leader whose quorum is gone.
+    // A leader that lost its quorum.
     let leader = cluster.leader().await;
     let term = cluster.status(leader).term;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();

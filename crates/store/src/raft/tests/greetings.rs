@@ -1,4 +1,4 @@
-//! What members that start say to each other.
+//! Tests of the handshake between starting members.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ async fn one_that_starts_tells_another_that_starts_of_its_cluster() {
         [(CLUSTER, vec![], None), (CLUSTER + 1, vec![CLUSTER], Some(CLUSTER + 1))]
     {
         let greeting = context(&ca, 2, cluster, &supersedes);
-        in_one_round("an answer in time", async || {
+        in_one_round("a response in time", async || {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();
             let state = State::new();
@@ -48,7 +48,7 @@ async fn one_that_starts_tells_another_that_starts_of_its_cluster() {
                     () = server::greet_all(&listener, &greeting, &state) => {}
                 }
             };
-            // Well before one that does not answer is given up.
+            // Well below the timeout for an unresponsive peer.
             tokio::time::timeout(link::PROBE_TIMEOUT / 2, greeted).await.is_ok()
         })
         .await;
@@ -67,7 +67,8 @@ async fn a_leader_that_is_left_alone_gives_up_to_look_for_an_heir() {
         let node = cluster.node(leader);
         let answer = cluster.on(leader, async move { node.transfer_leader(None).await }).await;
         let refused = answer.unwrap_err();
-        // It began so late that it led no more, or was held up until its time was over.
+        // The transfer started after leadership was already lost, or was delayed until it timed
+        // out.
         let is_late = [ConsensusError::NotLeader, ConsensusError::Timeout].contains(&refused);
         assert!(is_late || refused == ConsensusError::Unhealthy, "{refused}");
         !is_late

@@ -1,4 +1,4 @@
-//! A journal in memory that outlives its member, and that can be told to fail.
+//! An in-memory journal that outlives its member and supports fault injection.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Leases end, are renewed, and outlive their leader.
+//! Tests of lease expiry, renewal and leader failover.
 
 use bytes::Bytes;
 
@@ -6,8 +6,8 @@ use super::cluster::{Cluster, eventually, in_one_round};
 use crate::raft::api::{Consensus, LeaseView};
 use crate::store::types::{Command, Put, StoreError};
 
-/// A lease with a key. On a machine that has much to do a short one may end before it has its key: then
-/// another one is granted.
+/// Grants a lease and attaches a key. Retries if, on a busy machine, a short lease expires before
+/// the key is attached.
 async fn grant(cluster: &Cluster, id: u64, lease: i64, ttl: i64) {
     let propose = async |command: Command| {
         let node = cluster.node(id);
@@ -39,7 +39,7 @@ async fn a_lease_that_is_not_renewed_ends_with_its_keys() {
     let follower = (1..=3).find(|id| !cluster.status(*id).is_leader()).unwrap();
     grant(&cluster, follower, 7, 1).await;
     grant(&cluster, follower, 8, 1000).await;
-    eventually("the short one to end", || {
+    eventually("the short lease to expire", || {
         cluster.state(follower).lease(7).is_none() && cluster.peek(follower, "leased7").is_none()
     })
     .await;
@@ -60,7 +60,7 @@ async fn a_new_leader_goes_on_with_the_leases() {
     cluster.kill(old);
     let leader = cluster.leader().await;
     assert_eq!(renew(&cluster, leader, 2).await, 1000);
-    eventually("the short one to end under the new leader", || {
+    eventually("the short lease to expire under the new leader", || {
         cluster.state(leader).lease(1).is_none()
     })
     .await;

@@ -1,4 +1,4 @@
-//! Members come and go; strangers stay outside.
+//! Tests of adding and removing members and of rejecting unauthorized peers.
 
 use super::cluster::{Cluster, eventually, in_one_round};
 use crate::raft::api::{Consensus, ConsensusError};
@@ -18,7 +18,7 @@ async fn a_learner_stays_one_until_it_is_promoted() {
         cluster.on(2, async move { node.member_promote(id).await }).await
     };
     assert_eq!(promote(9).await, Err(ConsensusError::MemberNotFound));
-    // It has caught up; the leader hears of that a moment later.
+    // The learner has caught up, but the leader finds out slightly later.
     while promote(2).await == Err(ConsensusError::LearnerNotReady) {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
@@ -38,7 +38,7 @@ async fn what_is_taken_or_too_much_is_refused() {
     assert_eq!(add(cluster.record(1), true).await, Err(ConsensusError::MemberExists));
     let mut same_urls = cluster.record(2);
     same_urls.peer_urls = cluster.record(1).peer_urls;
-    eventually("the own record", || !cluster.state(1).members().is_empty()).await;
+    eventually("the member's own record", || !cluster.state(1).members().is_empty()).await;
     assert_eq!(add(same_urls, true).await, Err(ConsensusError::PeerUrlExists));
     let mut same_name = cluster.record(2);
     same_name.name = cluster.record(1).name;
@@ -67,7 +67,7 @@ async fn a_removed_member_learns_it_and_does_not_disturb() {
     cluster.until(leader, |status| !status.voters.contains(&gone)).await;
     assert!(cluster.state(leader).member(gone).is_none());
 
-    in_one_round("a term that goes on", async || {
+    in_one_round("an unchanged term", async || {
         let term = cluster.put(leader, "k", "1").await.unwrap().term;
         cluster.kill(gone);
         cluster.start(gone).await;
@@ -138,7 +138,7 @@ async fn another_cluster_and_anothers_certificate_are_kept_out() {
         }
         cluster.start_with(id, options).await;
         let node = cluster.node(id);
-        // It can neither be reached by the leader nor reach it.
+        // The member and the leader cannot reach each other.
         let asked = cluster.on(id, async move { node.read_barrier().await }).await;
         assert!(asked.is_err());
         assert_eq!(cluster.peek(id, "k"), None);

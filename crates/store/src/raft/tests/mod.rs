@@ -1,5 +1,5 @@
-//! Clusters in one process: real sockets, TLS and files; each member has a runtime of its own, so
-//! that a crash takes all its tasks at once.
+//! In-process cluster tests with real sockets, TLS and files. Each member has its own runtime, so a
+//! crash stops all of its tasks at once.
 
 mod cluster;
 mod journal;

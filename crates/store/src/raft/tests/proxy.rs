@@ -1,4 +1,4 @@
-//! A TCP proxy in front of a member, which can be told whose connections to hold up.
+//! A TCP proxy in front of a member that can block connections from selected peers.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::tls::mark;
 
-/// Pairs of members (from, to) between which nothing passes.
+/// The pairs of members (from, to) whose traffic is blocked.
 pub(super) type Blocked = watch::Sender<HashSet<(u64, u64)>>;
 
 /// A proxy in front of member `to`.

@@ -1,4 +1,4 @@
-//! Snapshots: made, sent, started from.
+//! Tests of creating, sending and starting from snapshots.
 
 use std::sync::Arc;
 
@@ -68,19 +68,19 @@ async fn a_new_member_and_one_that_was_away_get_the_snapshot() {
     cluster.kill(3);
     let leader = cluster.leader().await;
     fill(&cluster, leader, 200, 500).await;
-    eventually("failures to be told", || cluster.told(leader, "send failed", 3) > 0).await;
-    eventually("the loss to be told", || cluster.told(leader, "disconnected", 3) > 0).await;
+    eventually("send failures to be reported", || cluster.told(leader, "send failed", 3) > 0).await;
+    eventually("the disconnect to be reported", || cluster.told(leader, "disconnected", 3) > 0).await;
     let connected = cluster.told(leader, "connected", 3);
     cluster.start(3).await;
     assert_eq!(cluster.read(3, "k499").await.as_deref(), Some("v499"));
-    eventually("a connection again", || cluster.told(leader, "connected", 3) > connected).await;
+    eventually("a reconnect", || cluster.told(leader, "connected", 3) > connected).await;
     for (id, peer) in [(1, 2), (2, 1), (1, 3), (3, 1)] {
         let counted = || {
             ["bytes sent", "bytes received", "round trips"]
                 .iter()
                 .all(|what| cluster.told(id, what, peer) > 0)
         };
-        eventually("all that passes to be counted", counted).await;
+        eventually("all traffic to be counted", counted).await;
     }
     assert_eq!(cluster.state(3).revision(), cluster.state(leader).revision());
     assert_eq!(
@@ -112,7 +112,7 @@ async fn the_checkpoint_is_started_from_and_kept_up() {
     drop(Keeper::open(&path, CLUSTER + 1, other.clone()).unwrap());
     assert_eq!(other.applied(), (0, 0));
 
-    // A member goes on from it: nothing is applied twice.
+    // A member resumes from the checkpoint without applying anything twice.
     cluster.kill(1);
     let at = cluster.members[&1].dir.path().join("checkpoint");
     std::fs::remove_dir_all(&at).unwrap();
@@ -157,9 +157,9 @@ async fn a_large_state_is_not_written_again_for_a_few_entries() {
         files(&cluster, 1)
     };
     let before = snapshot().await;
-    // What is left in the log is less than half of the state.
+    // The remaining log is smaller than half of the state.
     fill(&cluster, 1, 0, 200).await;
     assert_eq!(files(&cluster, 1), before);
-    // Who wants one gets it.
+    // An explicit request still produces a snapshot.
     assert_ne!(snapshot().await, before);
 }

@@ -1,4 +1,4 @@
-//! Counts what passes between members.
+//! Counts the traffic between members.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::super::{Traffic, Way};
 use crate::store::types::MemberId;
 
-/// How often what was told of which peer.
+/// Event counts by event name and peer.
 #[derive(Default)]
 pub(super) struct Tally(Mutex<BTreeMap<(&'static str, MemberId), usize>>);
 

@@ -1,4 +1,4 @@
-//! How fast it is: not a test, but run by hand with `--ignored`, in a release build.
+//! Throughput benchmarks. Run them manually with `--ignored` in a release build.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use crate::raft::api::Consensus;
 /// Puts of 256 bytes at the leader of three members in this process, over TLS, with logs on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "a measurement"]
-#[expect(clippy::cast_precision_loss, reason = "it tells a person a figure")]
+#[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
 async fn puts_per_second() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;

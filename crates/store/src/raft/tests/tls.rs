@@ -25,7 +25,8 @@ impl Ca {
         Self { der, issuer: Issuer::new(params, key) }
     }
 
-    /// The configuration of a member called `name`; `from` marks its connections for the proxies.
+    /// Returns the TLS configuration for the member `name`. `from` identifies its connections to
+    /// the proxies.
     pub(super) fn member(&self, name: &str, from: u64) -> PeerTls {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -61,7 +62,7 @@ impl Ca {
     }
 }
 
-/// What the proxies look for in the first bytes of a connection.
+/// Returns the marker that the proxies search for in the first bytes of a connection.
 pub(super) fn mark(from: u64) -> Vec<u8> {
     format!("from-{from:04}").into_bytes()
 }

@@ -1,25 +1,25 @@
-//! Who may ask over plain HTTP: names this member answers to, and pages in a browser (etcd
+//! Access control for plain HTTP: allowed host names and CORS origins (etcd
 //! `server/embed/serve.go`, `accessController`).
 
 use std::collections::BTreeSet;
 
 use http::{HeaderMap, HeaderValue, header};
 
-/// Every name or page.
+/// The wildcard that matches every host name or origin.
 const ALL: &str = "*";
 
-/// Names and pages that are let in; an empty list lets in all, as in etcd.
+/// The allowed host names and origins. As in etcd, an empty list allows all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
-    /// The origins of pages that may read answers; `*` is all (etcd's `--cors`).
+    /// The origins that may read responses; `*` allows all (etcd's `--cors`).
     pub cors: BTreeSet<String>,
-    /// The host names that requests without TLS may be for, so that no name of a foreign site can
-    /// be made to point here; `*` is all (etcd's `--host-whitelist`).
+    /// The host names allowed in requests without TLS, as protection against DNS rebinding; `*`
+    /// allows all (etcd's `--host-whitelist`).
     pub host_whitelist: BTreeSet<String>,
 }
 
 impl Default for Access {
-    /// etcd's defaults: everyone.
+    /// Returns etcd's defaults, which allow everything.
     fn default() -> Self {
         let all = BTreeSet::from([ALL.to_owned()]);
         Self { cors: all.clone(), host_whitelist: all }
@@ -27,13 +27,13 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Whether a request for this host, without TLS, is answered.
+    /// Returns whether a request without TLS is allowed for this host.
     pub(crate) fn admits(&self, host: &str) -> bool {
         let lists = |name: &str| self.host_whitelist.contains(name);
         self.host_whitelist.is_empty() || lists(ALL) || lists(host)
     }
 
-    /// Lets the page that asked read the answer, if it may.
+    /// Adds CORS headers to the response if the origin is allowed.
     pub(crate) fn allow_origin(&self, origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
         let named =
             origin.filter(|origin| origin.to_str().is_ok_and(|origin| self.cors.contains(origin)));
@@ -48,7 +48,7 @@ impl Access {
     }
 }
 
-/// The name in a request's `Host`, without its port.
+/// Returns the name in a `Host` header, without the port.
 pub(crate) fn host_name(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -58,12 +58,12 @@ pub(crate) fn host_name(host: &str) -> &str {
     .trim_end_matches(']')
 }
 
-/// What a request for an unknown host is told.
+/// Returns the response body for a request with an unknown host.
 pub(crate) fn unknown_host(host: &str) -> String {
     format!(
-        "\nThis member received the request, but does not answer to the name in its Host header.\n\n\
-         Use TLS, or allow the name with --host-whitelist {host:?}: this keeps foreign pages from \
-         reaching it by a name of their own (CVE-2018-5702).\n"
+        "\nThis member received the request, but does not answer to the name in its Host \
+             header.\n\nUse TLS, or allow the name with --host-whitelist {host:?}. This check \
+             protects against DNS rebinding attacks (CVE-2018-5702).\n"
     )
 }
 

@@ -1,4 +1,5 @@
-//! Bodies: JSON to messages and back, refusals, and what of a request's head the services see.
+//! Converts between JSON bodies and messages, builds error responses, and maps request headers to
+//! gRPC metadata.
 
 use std::future::Future;
 
@@ -12,21 +13,21 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-/// Largest body of a request, in bytes. It travels with the request.
+/// The maximum request body size in bytes, stored as a request extension.
 #[derive(Clone, Copy)]
 pub(super) struct BodyLimit(pub(super) usize);
 
 impl BodyLimit {
-    /// That of a request.
+    /// Returns the limit attached to a request.
     pub(super) fn of(request: &tonic::Request<()>) -> usize {
         request.extensions().get::<Self>().map_or(0, |limit| limit.0)
     }
 }
 
-/// What etcd's gateway puts before the names of headers that are meant as metadata.
+/// The prefix with which etcd's gateway marks headers that carry gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-/// One message in, one message out.
+/// Handles a unary call.
 pub(super) async fn unary<Q, A, F>(
     request: Request<Body>,
     call: impl FnOnce(tonic::Request<Q>) -> F,
@@ -47,7 +48,7 @@ where
     }
 }
 
-/// The whole body as one message; nothing stands for a message without fields.
+/// Parses the whole body as one message. An empty body yields the default message.
 pub(super) async fn only_message<Q>(request: Request<Body>) -> Result<tonic::Request<Q>, Status>
 where
     Q: DeserializeOwned + Default,
@@ -61,7 +62,7 @@ where
     Ok(head.map(|()| message.unwrap_or_default()))
 }
 
-/// What the services see of a request's head, and its body.
+/// Splits an HTTP request into the gRPC request head and the body.
 pub(super) fn split(request: Request<Body>) -> Result<(tonic::Request<()>, Body), Status> {
     if request.method() != Method::POST {
         return Err(Status::unimplemented("Method Not Allowed"));
@@ -73,7 +74,7 @@ pub(super) fn split(request: Request<Body>) -> Result<(tonic::Request<()>, Body)
     Ok((head, body))
 }
 
-/// The token of a client, and headers that are metadata by their names.
+/// Builds gRPC metadata from the `authorization` header and the headers with the metadata prefix.
 fn metadata(headers: &HeaderMap) -> MetadataMap {
     let named = headers.iter().filter_map(|(name, value)| {
         let name = match name.as_str() {
@@ -85,24 +86,25 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
     MetadataMap::from_headers(named.collect())
 }
 
-/// JSON values one after the other, as they arrive.
+/// An incremental decoder for a sequence of JSON values.
 #[derive(Default)]
 pub(super) struct Messages {
     unread: Vec<u8>,
 }
 
 impl Messages {
-    /// More of the body.
+    /// Appends more bytes of the body.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// How much is kept that no message was made of yet.
+    /// Returns the number of buffered bytes that are not yet decoded.
     pub(super) fn unread(&self) -> usize {
         self.unread.len()
     }
 
-    /// The next message, if all of it is there. A part of one is an error when nothing more comes.
+    /// Returns the next message if it is complete. If `last` is set, an incomplete message is an
+    /// error.
     pub(super) fn next<Q: DeserializeOwned>(&mut self, last: bool) -> Result<Option<Q>, Status> {
         let mut values = serde_json::Deserializer::from_slice(&self.unread).into_iter::<Value>();
         let mut value = match values.next() {
@@ -121,7 +123,7 @@ impl Messages {
     }
 }
 
-/// A field that is null is one that is not given.
+/// Removes null fields, so that they count as absent.
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -137,7 +139,7 @@ fn invalid(error: &dyn std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// A good answer with this body.
+/// Builds a success response with the given body.
 pub(super) fn answered(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
@@ -147,18 +149,18 @@ pub(super) fn answered(body: Body) -> Response<Body> {
     response
 }
 
-/// A refusal. `error` says the same as `message` for clients that learned the API before 3.5.
+/// Builds an error response. `error` duplicates `message` for clients written before etcd 3.5.
 pub(in crate::rpc) fn refused(status: &Status) -> Response<Body> {
     let (text, code) = (status.message(), status.code() as i32);
     failed(status, &json!({ "error": text, "code": code, "message": text }))
 }
 
-/// A refusal of a stream before its first message.
+/// Builds the error response for a stream that fails before its first message.
 pub(super) fn stream_refused(status: &Status) -> Response<Body> {
     failed(status, &stream_error(status))
 }
 
-/// What a stream ends with when it fails, in the words of the gateway before and after 3.5.
+/// Builds the final value of a failed stream, with the fields used both before and after etcd 3.5.
 pub(super) fn stream_error(status: &Status) -> Value {
     let http = http_status(status.code());
     let code = status.code() as i32;
@@ -179,7 +181,7 @@ fn failed(status: &Status, body: &Value) -> Response<Body> {
     response
 }
 
-/// The status of HTTP for a code of gRPC (grpc-gateway `runtime/errors.go`).
+/// Maps a gRPC code to an HTTP status (grpc-gateway `runtime/errors.go`).
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

@@ -1,8 +1,8 @@
-//! The API as JSON over HTTP, on the same port: each procedure is a `POST` to a path below `/v3/`,
-//! with the paths, names and forms of the gateway of etcd 3.5.
+//! The JSON gateway, served on the gRPC port. Each RPC is a `POST` to a path below `/v3/`, with the
+//! paths, names and formats of the etcd 3.5 gateway.
 //!
-//! Knows bodies and paths; what is done and refused is for the services, which it calls as a gRPC
-//! client would.
+//! This module handles only bodies and paths. It calls the services as a gRPC client would, and
+//! they validate and execute the requests.
 
 mod access;
 mod json;
@@ -38,7 +38,7 @@ use pb::kv_server::Kv;
 use pb::lease_server::Lease;
 use pb::maintenance_server::Maintenance;
 
-/// The services, called by path.
+/// Routes JSON requests to the services by path.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     kv: KvService,
@@ -52,14 +52,14 @@ pub(crate) struct Gateway {
     member: Member,
 }
 
-/// The part of a path that names a procedure, if it is one of the gateway's (etcd
-/// `server/embed/serve.go` takes `/v3beta/` for `/v3/`).
+/// Returns the part of a gateway path that names the RPC, or `None` for other paths (etcd
+/// `server/embed/serve.go` accepts `/v3beta/` for `/v3/`).
 pub(crate) fn procedure(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 impl Gateway {
-    /// Over a member.
+    /// Creates the gateway for a member.
     pub(crate) fn new(member: &Member) -> Self {
         Self {
             kv: KvService(member.clone()),
@@ -74,7 +74,7 @@ impl Gateway {
         }
     }
 
-    /// Answers a request whose path is one of [`procedure`], or makes a WebSocket of it.
+    /// Serves a request whose path matches [`procedure`], upgrading it to a WebSocket if requested.
     pub(crate) async fn serve(self, request: Request<Incoming>) -> Response<Body> {
         if socket::is_wanted(request.headers()) {
             return socket::open(self, request);
@@ -82,7 +82,7 @@ impl Gateway {
         self.answer(request.map(Body::new)).await
     }
 
-    /// Answers one call.
+    /// Handles one call.
     async fn answer(self, mut request: Request<Body>) -> Response<Body> {
         let certificate = request.extensions_mut().remove::<CertificateName>();
         if self.member.state.auth_enabled() && certificate.is_some_and(|name| !name.0.is_empty()) {
@@ -95,7 +95,7 @@ impl Gateway {
             None if path == "watch" => {
                 bidirectional(request, |requests| self.watch.open(requests)).await
             }
-            // The paths of leases before etcd 3.4.
+            // The lease paths used before etcd 3.4.
             Some(("kv", name)) if name.starts_with("lease/") => {
                 self.lease(name.trim_start_matches("lease/"), request).await
             }
@@ -215,7 +215,8 @@ impl Gateway {
     }
 }
 
-/// As in etcd, nobody is somebody here by a certificate: a client that thinks so is told.
+/// Builds the error for a client certificate with a common name. As in etcd, the gateway does not
+/// authenticate by certificate.
 fn common_name_refused() -> Response<Body> {
     let text = "CommonName of client sending a request against gateway will be ignored and not used \
                 as expected\n";

@@ -1,8 +1,8 @@
-//! The gateway over a WebSocket: each message in is JSON of the request's stream, each line of the
-//! answer a message out, as etcd has it (`tmc/grpc-websocket-proxy`).
+//! The gateway over WebSocket. As in etcd (`tmc/grpc-websocket-proxy`), each incoming message is a
+//! JSON value of the request stream, and each response line is an outgoing message.
 //!
-//! Knows nothing of procedures: it makes an ordinary request of the one that asked for the socket,
-//! whose body comes as the messages do.
+//! This module is independent of the RPCs: it turns the upgrade request into an ordinary request
+//! whose body streams the incoming messages.
 
 use std::convert::Infallible;
 
@@ -28,18 +28,18 @@ use tonic::body::Body;
 use super::Gateway;
 use super::json::BodyLimit;
 
-/// What RFC 6455 puts behind a client's key to show that the server speaks it.
+/// The GUID that RFC 6455 appends to the client's key to compute the accept value.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// The subprotocol under which a page's script sends a token: it can set no header.
+/// The subprotocol with which browser scripts send a token, since they cannot set headers.
 const TOKEN_PROTOCOL: &str = "Bearer";
 
-/// Messages in that wait until the call takes them.
+/// The maximum number of incoming messages queued for the call.
 const QUEUE: usize = 16;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// Whether a request asks for a WebSocket.
+/// Returns whether the headers request a WebSocket upgrade.
 pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
     let lists = |name: header::HeaderName, wanted: &str| {
         let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
@@ -50,7 +50,7 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
     lists(header::CONNECTION, "upgrade") && lists(header::UPGRADE, "websocket")
 }
 
-/// Answers a request for a WebSocket, and serves it from then on.
+/// Responds to an upgrade request and spawns a task that serves the WebSocket.
 pub(super) fn open(gateway: Gateway, mut request: Request<Incoming>) -> Response<Body> {
     let accepted = match accept(&request) {
         Ok(accepted) => accepted,
@@ -76,7 +76,7 @@ pub(super) fn open(gateway: Gateway, mut request: Request<Incoming>) -> Response
     response
 }
 
-/// What shows the client that it is understood (RFC 6455, 4.2.2).
+/// Validates an upgrade request and computes its `Sec-WebSocket-Accept` value (RFC 6455, 4.2.2).
 fn accept(request: &Request<Incoming>) -> Result<HeaderValue, &'static str> {
     if request.method() != Method::GET {
         return Err("websocket: request method is not GET");
@@ -91,14 +91,15 @@ fn accept(request: &Request<Incoming>) -> Result<HeaderValue, &'static str> {
     let key = key.ok_or("websocket: 'Sec-WebSocket-Key' header is missing or blank")?;
     let digest = Sha1::new().chain_update(key.as_bytes()).chain_update(KEY_SUFFIX).finalize();
     let text = BASE64_STANDARD.encode(digest);
-    HeaderValue::try_from(text).map_err(|_| "websocket: the key cannot be answered")
+    HeaderValue::try_from(text).map_err(|_| "websocket: cannot compute the accept value for the key")
 }
 
 fn protocol(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok())
 }
 
-/// The token that came in the place of a header which pages cannot set.
+/// Builds an `Authorization` value from the token in a cookie or the subprotocol, since browsers
+/// cannot set that header.
 fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|all| all.to_str().ok());
     let mut pairs = cookies.flat_map(|all| all.split(';')).filter_map(|one| one.split_once('='));
@@ -113,7 +114,7 @@ async fn serve(gateway: Gateway, mut head: Request<()>, upgrade: OnUpgrade) {
     let upgraded = match upgrade.await {
         Ok(upgraded) => TokioIo::new(upgraded),
         Err(error) => {
-            tracing::debug!(%error, "a WebSocket did not begin");
+            tracing::debug!(%error, "WebSocket upgrade failed");
             return;
         }
     };
@@ -131,14 +132,14 @@ async fn serve(gateway: Gateway, mut head: Request<()>, upgrade: OnUpgrade) {
     let frames = ReceiverStream::new(receiver).map(|bytes| Ok::<_, Infallible>(Frame::data(bytes)));
     head.extensions_mut().insert(BodyLimit(bytes_max));
     let request = head.map(|()| Body::new(StreamBody::new(frames)));
-    // When the client goes, so does its call.
+    // Cancel the call when the client disconnects.
     tokio::select! {
         () = take(source, sender) => {}
         () = give(gateway, request, sink) => {}
     }
 }
 
-/// Gives the call what comes, until the client ends it.
+/// Forwards incoming messages to the call until the client closes the socket.
 async fn take(mut source: SplitStream<Socket>, call: mpsc::Sender<Bytes>) {
     while let Some(message) = source.next().await {
         let mut bytes = match message {
@@ -147,19 +148,19 @@ async fn take(mut source: SplitStream<Socket>, call: mpsc::Sender<Bytes>) {
             Ok(Message::Close(_)) => return,
             Ok(_) => continue,
             Err(error) => {
-                tracing::debug!(%error, "a WebSocket broke");
+                tracing::debug!(%error, "WebSocket connection failed");
                 return;
             }
         };
         bytes.extend_from_slice(b"\n");
         if call.send(bytes.freeze()).await.is_err() {
-            // The call ended: what it answered is still being sent.
+            // The call has ended, but its response is still being sent.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Makes the call and gives the client its answer, line by line.
+/// Makes the call and sends its response to the client, line by line.
 async fn give(gateway: Gateway, request: Request<Body>, mut sink: SplitSink<Socket, Message>) {
     let mut body = gateway.answer(request).await.into_body();
     let mut unsent = BytesMut::new();
@@ -172,7 +173,7 @@ async fn give(gateway: Gateway, request: Request<Body>, mut sink: SplitSink<Sock
             }
         }
     }
-    // A refusal is no line of its own.
+    // An error body has no trailing newline.
     if !unsent.is_empty() && send(&mut sink, unsent.freeze()).await.is_none() {
         return;
     }

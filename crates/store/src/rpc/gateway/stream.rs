@@ -1,4 +1,5 @@
-//! Streams: JSON values one after the other in, and one line per message out.
+//! Streaming calls: the request is a sequence of JSON values, and the response has one line per
+//! message.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,7 +19,7 @@ use super::json::{
     BodyLimit, Messages, answered, only_message, split, stream_error, stream_refused,
 };
 
-/// Messages in as they come, messages out as they come.
+/// Handles a bidirectional streaming call.
 pub(super) async fn bidirectional<Q, A>(
     request: Request<Body>,
     call: impl FnOnce(
@@ -39,7 +40,8 @@ where
     }
 }
 
-/// An answer that begins with the first message: what is refused before it has the refusal's status.
+/// Starts the response once the first message is ready, so that an earlier error determines the
+/// HTTP status.
 async fn begun<A, S>(mut answers: S) -> Response<Body>
 where
     A: Serialize + Send + 'static,
@@ -51,7 +53,7 @@ where
     }
 }
 
-/// One message in, messages out as they come.
+/// Handles a server-streaming call.
 pub(super) async fn downstream<Q, A, S, F>(
     request: Request<Body>,
     call: impl FnOnce(tonic::Request<Q>) -> F,
@@ -69,7 +71,7 @@ where
     }
 }
 
-/// What is left of a body, and what of it was not understood yet.
+/// The unread part of a request body and the bytes not yet decoded.
 struct Incomplete {
     body: Body,
     messages: Messages,
@@ -121,7 +123,7 @@ where
     stream::unfold(rest, next).boxed()
 }
 
-/// Each message as a line of its own, so that a client can read them one by one.
+/// Encodes each message as one line, so that a client can read them one by one.
 fn lines<A, S>(answers: S) -> Body
 where
     A: Serialize + Send + 'static,

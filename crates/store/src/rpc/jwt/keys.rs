@@ -1,4 +1,4 @@
-//! Keys of tokens: from their files to what signs and what checks.
+//! Builds the signing and verification functions for tokens from key files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,23 +15,23 @@ use super::JwtError;
 use super::method::Hash::{Sha256, Sha384, Sha512};
 use super::method::{Hash, Method};
 
-/// Signs; nothing when it cannot, which it does not say why.
+/// Signs data. Returns `None` on failure, without a reason.
 pub(super) type Sign = Box<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Whether a signature (the second) is that of what is signed (the first).
+/// Returns whether the second argument is a valid signature of the first.
 pub(super) type Verify = Box<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
 
-/// What signs and what checks.
+/// The signing and verification functions.
 pub(super) struct Keys {
-    /// `None` where there is only a public key.
+    /// `None` if only a public key is configured.
     pub(super) sign: Option<Sign>,
     pub(super) verify: Verify,
 }
 
-/// A file, and what is in it.
+/// The path and contents of a key file.
 type Read<'a> = (&'a Path, Vec<u8>);
 
-/// Makes keys of the files' contents.
+/// Builds the keys from the contents of the key files.
 pub(super) fn load(
     method: Method,
     private: Option<&Read<'_>>,
@@ -44,7 +44,7 @@ pub(super) fn load(
         takes: method.takes(),
     };
     if let Method::Hs(hash) = method {
-        let (_, secret) = private.ok_or(JwtError::Missing("give priv-key=FILE, the secret"))?;
+        let (_, secret) = private.ok_or(JwtError::Missing("set priv-key=FILE to the file that contains the secret"))?;
         return Ok(hmac_keys(hash, secret));
     }
     let signer = match private {
@@ -71,7 +71,7 @@ pub(super) fn load(
             (None, point)
         }
         (None, None) => {
-            return Err(JwtError::Missing("give priv-key=FILE, or pub-key=FILE to check only"));
+            return Err(JwtError::Missing("set priv-key=FILE, or pub-key=FILE to only verify tokens"));
         }
     };
     let verify = verifier(method, &point).ok_or(JwtError::Missing("there is no public key"))?;
@@ -92,21 +92,22 @@ fn hmac_keys(hash: Hash, secret: &[u8]) -> Keys {
     }
 }
 
-/// The public key in a PEM file, or that of the certificate in it, without what names its kind.
+/// Extracts the raw public key, without its algorithm identifier, from a PEM public key or
+/// certificate.
 fn public_point(pem: &[u8]) -> Result<Vec<u8>, String> {
     if let Ok(key) = SubjectPublicKeyInfoDer::from_pem_slice(pem) {
         let (_, info) = SubjectPublicKeyInfo::from_der(&key)
-            .map_err(|error| format!("no public key: {error}"))?;
+            .map_err(|error| format!("invalid public key: {error}"))?;
         return Ok(info.subject_public_key.data.to_vec());
     }
     let certificate = CertificateDer::from_pem_slice(pem)
         .map_err(|error| format!("no public key or certificate in PEM: {error}"))?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&certificate)
-        .map_err(|error| format!("no certificate: {error}"))?;
+        .map_err(|error| format!("invalid certificate: {error}"))?;
     Ok(certificate.public_key().subject_public_key.data.to_vec())
 }
 
-/// Signs by a private key; with its public key.
+/// Returns the signing function for a private key, and the matching public key.
 fn signer(method: Method, key: &PrivateKeyDer<'_>) -> Result<(Sign, Vec<u8>), String> {
     match method {
         Method::Rs(Sha256) => rsa(key, &signature::RSA_PKCS1_SHA256),
@@ -118,7 +119,7 @@ fn signer(method: Method, key: &PrivateKeyDer<'_>) -> Result<(Sign, Vec<u8>), St
         Method::Es(Sha256) => curve_p256::signer(key),
         Method::Es(Sha384) => curve_p384::signer(key),
         Method::Es(Sha512) => curve_p521::signer(key),
-        Method::Hs(_) => Err("HMAC has no such key".to_owned()),
+        Method::Hs(_) => Err("HMAC does not use a private key".to_owned()),
     }
 }
 
@@ -129,9 +130,9 @@ fn rsa(
     let pair = match key {
         PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
         PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()),
-        _ => return Err("the key is not RSA's".to_owned()),
+        _ => return Err("the key is not an RSA key".to_owned()),
     };
-    let pair = pair.map_err(|error| format!("the key is refused ({error})"))?;
+    let pair = pair.map_err(|error| format!("the key was rejected ({error})"))?;
     let public = pair.public_key().as_ref().to_vec();
     let random = SystemRandom::new();
     let sign = move |data: &[u8]| {
@@ -142,23 +143,23 @@ fn rsa(
     Ok((Box::new(sign), public))
 }
 
-/// Refuses a public key that could check nothing.
+/// Rejects a public key that cannot verify signatures of this method.
 fn check_public(method: Method, point: &[u8]) -> Result<(), String> {
     let is_one = match method {
         Method::Es(_) => verifier(method, point).is_some(),
         Method::Rs(_) | Method::Ps(_) => is_rsa_public(point),
         Method::Hs(_) => true,
     };
-    if is_one { Ok(()) } else { Err("the key is another one".to_owned()) }
+    if is_one { Ok(()) } else { Err("the key has the wrong type or size".to_owned()) }
 }
 
-/// Whether it is an RSA key of a size that is served.
+/// Returns whether `der` is an RSA public key of a supported size.
 fn is_rsa_public(der: &[u8]) -> bool {
     x509_parser::public_key::RSAPublicKey::from_der(der)
         .is_ok_and(|(_, key)| (2048..=8192).contains(&key.key_size()))
 }
 
-/// Checks signatures by a public key; nothing when the key is of another curve.
+/// Returns the verification function for a public key, or `None` if the key is for another curve.
 fn verifier(method: Method, point: &[u8]) -> Option<Verify> {
     let rsa = |parameters: &'static RsaParameters| {
         let key = UnparsedPublicKey::new(parameters, point.to_vec());
@@ -179,7 +180,8 @@ fn verifier(method: Method, point: &[u8]) -> Option<Verify> {
     }
 }
 
-/// ECDSA on a curve. A macro and no generic function: the crates' types agree in names only.
+/// Implements ECDSA for one curve. This is a macro because the curve crates' types share only their
+/// names.
 macro_rules! curve {
     ($module:ident, $curve:ident, $name:literal) => {
         mod $module {
@@ -199,7 +201,7 @@ macro_rules! curve {
                     }
                     _ => None,
                 };
-                let secret = secret.ok_or(concat!("the key is not one of ", $name))?;
+                let secret = secret.ok_or(concat!("the key is not on curve ", $name))?;
                 let key = Arc::new(SigningKey::from(&secret));
                 let public = key.verifying_key().to_sec1_point(false).as_bytes().to_vec();
                 let sign = move |data: &[u8]| {

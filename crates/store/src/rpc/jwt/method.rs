@@ -1,21 +1,21 @@
-//! The methods by which tokens are signed: those that etcd 3.5 has.
+//! The token signing methods, which are those of etcd 3.5.
 
 use std::fmt;
 
-/// A way of signing, by its name in RFC 7518.
+/// A signing algorithm from RFC 7518.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// HMAC: one secret signs and checks.
+    /// HMAC: one secret both signs and verifies.
     Hs(Hash),
     /// RSA, PKCS #1 v1.5.
     Rs(Hash),
     /// RSA, PSS.
     Ps(Hash),
-    /// ECDSA on the curve of this size: P-256, P-384, P-521.
+    /// ECDSA on the curve that matches the hash size: P-256, P-384 or P-521.
     Es(Hash),
 }
 
-/// The SHA-2 of a method. ECDSA's curve follows from it.
+/// The SHA-2 variant of a method. It also determines the ECDSA curve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hash {
     /// SHA-256.
@@ -28,7 +28,7 @@ pub enum Hash {
 
 use Hash::{Sha256, Sha384, Sha512};
 
-/// All, with their names.
+/// All methods and their names.
 const METHODS: [(Method, &str); 12] = [
     (Method::Hs(Sha256), "HS256"),
     (Method::Hs(Sha384), "HS384"),
@@ -45,27 +45,27 @@ const METHODS: [(Method, &str); 12] = [
 ];
 
 impl Method {
-    /// The one of a name.
+    /// Looks up a method by name.
     pub fn find(name: &str) -> Option<Self> {
         METHODS.iter().find(|(_, known)| *known == name).map(|(method, _)| *method)
     }
 
-    /// Its name.
+    /// Returns the name of the method.
     pub fn name(self) -> &'static str {
         METHODS.iter().find(|(method, _)| *method == self).map_or("", |(_, name)| *name)
     }
 
-    /// The names of all.
+    /// Returns the names of all methods.
     pub fn names() -> impl Iterator<Item = &'static str> {
         METHODS.iter().map(|(_, name)| *name)
     }
 
-    /// What keys it takes.
+    /// Describes the keys that the method accepts.
     pub(super) fn takes(self) -> &'static str {
         match self {
             Self::Hs(_) => "any secret",
             Self::Rs(_) | Self::Ps(_) => {
-                "RSA keys of 2048 to 4096 bits (to check only: to 8192), in PEM"
+                "RSA keys of 2048 to 4096 bits (up to 8192 for verification only), in PEM"
             }
             Self::Es(Sha256) => "keys of the curve P-256, in PEM",
             Self::Es(Sha384) => "keys of the curve P-384, in PEM",

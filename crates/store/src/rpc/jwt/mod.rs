@@ -1,8 +1,8 @@
-//! Tokens that carry who somebody is, signed (etcd's `--auth-token=jwt,…`): any member with the key
-//! believes them, and no member keeps any.
+//! Signed tokens that carry the user's identity (etcd's `--auth-token=jwt,…`). Any member with the
+//! key can verify them, and no member stores them.
 //!
-//! What a token says, and when it is believed, is etcd's (`server/auth/jwt.go`). Knows nothing of
-//! users and rights: whether a user of that name exists is found out when it asks for something.
+//! The claims and validation rules are etcd's (`server/auth/jwt.go`). This module is independent of
+//! users and permissions: whether the user exists is checked on each request.
 
 mod keys;
 mod method;
@@ -21,20 +21,20 @@ pub use self::method::Method;
 use super::errors::ApiError;
 use crate::store::types::Caller;
 
-/// How tokens are signed and checked.
+/// The options for signing and verifying tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtOptions {
     /// `sign-method`.
     pub method: Method,
-    /// `pub-key`: a file with the public key, or with a certificate of it.
+    /// `pub-key`: a file with the public key, or with a certificate that contains it.
     pub public: Option<PathBuf>,
-    /// `priv-key`: a file with the private key; of HMAC the secret, as it is.
+    /// `priv-key`: a file with the private key or, for HMAC, the raw secret.
     pub private: Option<PathBuf>,
-    /// `ttl`: how long a token holds.
+    /// `ttl`: the lifetime of a token.
     pub ttl: Duration,
 }
 
-/// Why tokens cannot be signed or checked with the options given. The beginnings are etcd's words.
+/// An error in the JWT options. The message prefixes match etcd's.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtError {
     /// A file cannot be read.
@@ -43,24 +43,24 @@ pub enum JwtError {
     /// No key at all, or HMAC without a secret.
     #[error("auth: missing key data: {0}")]
     Missing(&'static str),
-    /// The public key is not that of the private one.
+    /// The public key does not match the private key.
     #[error("auth: public and private keys don't match: {0} is not the public key of {1}")]
     Mismatch(PathBuf, PathBuf),
-    /// A file holds another key than the method takes.
-    #[error("auth: invalid auth options: {path}: {why}, and {method} takes {takes}")]
+    /// A file contains a key that the method cannot use.
+    #[error("auth: invalid auth options: {path}: {why}; {method} requires {takes}")]
     Unfit {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the key.
         why: String,
         /// The method.
         method: Method,
-        /// What the method takes.
+        /// A description of the keys that the method accepts.
         takes: &'static str,
     },
 }
 
-/// What signs and checks tokens.
+/// Signs and verifies tokens.
 pub struct Jwt {
     method: Method,
     ttl: Duration,
@@ -68,7 +68,7 @@ pub struct Jwt {
 }
 
 impl std::fmt::Debug for Jwt {
-    /// Without the keys: they are not for logs.
+    /// Omits the keys, which must not be logged.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Jwt").field("method", &self.method).finish_non_exhaustive()
     }
@@ -78,7 +78,7 @@ impl Jwt {
     /// Reads the keys.
     ///
     /// # Errors
-    /// There is none, or it does not fit.
+    /// Fails if a key is missing or unsuitable for the method.
     pub fn open(options: &JwtOptions) -> Result<Self, JwtError> {
         let public = options.public.as_deref().map(read).transpose()?.flatten();
         let private = options.private.as_deref().map(read).transpose()?.flatten();
@@ -86,12 +86,12 @@ impl Jwt {
         Ok(Self { method: options.method, ttl: options.ttl, keys })
     }
 
-    /// Whether it can only check, having no private key.
+    /// Returns whether tokens can only be verified, because there is no private key.
     pub fn only_checks(&self) -> bool {
         self.keys.sign.is_none()
     }
 
-    /// A token for a user who showed at this revision of users and roles who it is.
+    /// Issues a token for a user who authenticated at the given auth revision.
     pub(crate) fn issue(
         &self,
         user: &str,
@@ -102,7 +102,7 @@ impl Jwt {
         let head = json!({ "alg": self.method.name(), "typ": "JWT" });
         let until = (now + self.ttl).duration_since(SystemTime::UNIX_EPOCH);
         let until = until.map_or(0, |until| until.as_secs());
-        // In the order of names, as Go writes them.
+        // Claims are sorted by name, as Go writes them.
         let claims = json!({ "exp": until, "revision": revision, "username": user });
         let part = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", part(&head), part(&claims));
@@ -110,7 +110,7 @@ impl Jwt {
         Ok(format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Whose token it is, if it is to be believed. The log says why one is not.
+    /// Returns the caller if the token is valid, and logs the reason otherwise.
     pub(crate) fn caller(&self, token: &str, now: SystemTime) -> Option<Caller> {
         match self.read(token, now) {
             Ok(caller) => Some(caller),
@@ -122,17 +122,17 @@ impl Jwt {
     }
 
     fn read(&self, token: &str, now: SystemTime) -> Result<Caller, &'static str> {
-        let (signed, signature) = token.rsplit_once('.').ok_or("it has not three parts")?;
-        let (head, claims) = signed.split_once('.').ok_or("it has not three parts")?;
-        let head = object(head).ok_or("its header is no JSON object")?;
+        let (signed, signature) = token.rsplit_once('.').ok_or("the token does not have three parts")?;
+        let (head, claims) = signed.split_once('.').ok_or("the token does not have three parts")?;
+        let head = object(head).ok_or("the header is not a JSON object")?;
         if head.get("alg").and_then(Value::as_str) != Some(self.method.name()) {
             return Err("invalid signing method");
         }
         let signature = BASE64_URL_SAFE_NO_PAD.decode(signature);
-        if !(self.keys.verify)(signed.as_bytes(), &signature.map_err(|_| "no signature")?) {
+        if !(self.keys.verify)(signed.as_bytes(), &signature.map_err(|_| "the signature is not valid base64")?) {
             return Err("signature is invalid");
         }
-        let claims = object(claims).ok_or("its claims are no JSON object")?;
+        let claims = object(claims).ok_or("the claims are not a JSON object")?;
         check_times(&claims, seconds(now))?;
         let user = claims.get("username").and_then(Value::as_str).ok_or("no username claim")?;
         let revision = claims.get("revision").and_then(Value::as_f64).ok_or("no revision claim")?;
@@ -140,7 +140,7 @@ impl Jwt {
     }
 }
 
-/// A file and what is in it. As in etcd, an empty file is none.
+/// Reads a key file. As in etcd, an empty file counts as absent.
 fn read(path: &Path) -> Result<Option<(&Path, Vec<u8>)>, JwtError> {
     match std::fs::read(path) {
         Ok(bytes) if bytes.is_empty() => Ok(None),
@@ -149,10 +149,10 @@ fn read(path: &Path) -> Result<Option<(&Path, Vec<u8>)>, JwtError> {
     }
 }
 
-/// etcd's rules (golang-jwt's `MapClaims.Valid`): each of the three may be missing, and an end at 0
-/// is none.
+/// Checks the time claims by etcd's rules (golang-jwt's `MapClaims.Valid`): all three are optional,
+/// and an expiry of 0 means none.
 fn check_times(claims: &Map<String, Value>, now: f64) -> Result<(), &'static str> {
-    // What is no number compares with nothing.
+    // A non-numeric claim becomes NaN and fails every comparison.
     let time = |name: &str| claims.get(name).map_or(0.0, |at| at.as_f64().unwrap_or(f64::NAN));
     let is_past = |time: f64| time == 0.0 || now >= time;
     let end = time("exp");
@@ -166,11 +166,11 @@ fn check_times(claims: &Map<String, Value>, now: f64) -> Result<(), &'static str
     if is_past(time("nbf")) { Ok(()) } else { Err("token is not valid yet") }
 }
 
-/// A number of JSON, without what is behind its point, as etcd reads revisions.
+/// Truncates a JSON number to an integer, as etcd does for revisions.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "what is beyond the range becomes its end, which no revision is"
+    reason = "out-of-range values saturate to a bound that is never a revision"
 )]
 fn whole(number: f64) -> u64 {
     number as u64
@@ -180,7 +180,7 @@ fn seconds(time: SystemTime) -> f64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
 
-/// A part of a token that is a JSON object.
+/// Decodes a token part as a JSON object.
 fn object(part: &str) -> Option<Map<String, Value>> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(part).ok()?;
     match serde_json::from_slice(&bytes) {

@@ -34,7 +34,7 @@ fn part(token: &str, number: usize) -> Value {
     serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(part).unwrap()).unwrap()
 }
 
-/// A token of these claims, signed by `jwt`.
+/// Builds a token with the given claims, signed by `jwt`.
 fn signed(jwt: &Jwt, head: &Value, claims: &Value) -> String {
     let encode = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
     let body = format!("{}.{}", encode(head), encode(claims));
@@ -59,7 +59,7 @@ fn every_method_signs_and_checks() {
         assert_eq!(part(&token, 1), claims);
         let caller = both.caller(&token, now()).unwrap();
         assert_eq!((caller.user.as_str(), caller.revision), ("alice", 7), "{method}");
-        // Another signature, other claims, and no signature at all.
+        // Try a mismatched signature and a missing signature.
         let (body, _) = token.rsplit_once('.').unwrap();
         let other = both.issue("mallory", 7, now()).unwrap();
         let (_, signature) = other.rsplit_once('.').unwrap();
@@ -105,7 +105,7 @@ fn times_and_claims_count_as_in_etcd() {
         believed(claims).is_some()
     };
     let second = 1_700_000_000;
-    // Without an end it holds for ever, and a token ends at the second it names.
+    // A token without an expiry is valid forever; otherwise it expires at exactly that second.
     assert!(with("exp", json!(0)) && with("exp", json!(second + 1)));
     assert!(!with("exp", json!(second)) && !with("exp", json!("later")));
     assert!(with("iat", json!(second)) && !with("iat", json!(second + 1)));
@@ -134,10 +134,10 @@ fn keys_that_do_not_fit_are_refused_with_their_file() {
     assert!(error.contains("nothing.key: No such file"), "{error}");
     for (method, private, public, why) in [
         ("RS256", Some("hmac.secret"), None, "hmac.secret: no private key in PEM"),
-        ("RS256", Some("p256.key"), None, "p256.key: the key is not RSA's"),
-        ("ES256", Some("p384.key"), None, "p384.key: the key is not one of P-256"),
-        ("ES256", None, Some("p384.pub"), "p384.pub: the key is another one"),
-        ("RS256", None, Some("p256.pub"), "p256.pub: the key is another one"),
+        ("RS256", Some("p256.key"), None, "p256.key: the key is not an RSA key"),
+        ("ES256", Some("p384.key"), None, "p384.key: the key is not on curve P-256"),
+        ("ES256", None, Some("p384.pub"), "p384.pub: the key has the wrong type or size"),
+        ("RS256", None, Some("p256.pub"), "p256.pub: the key has the wrong type or size"),
         ("ES384", Some("rsa.key"), None, "keys of the curve P-384, in PEM"),
     ] {
         let error = refused(method, private, public);

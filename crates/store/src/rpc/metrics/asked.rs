@@ -1,4 +1,4 @@
-//! What was asked of a member beside keys and leases, and how it ended (etcd `server/etcdserver/metrics.go`,
+//! Metrics for read, membership and maintenance requests (etcd `server/etcdserver/metrics.go`,
 //! `server/mvcc/metrics.go`, `server/mvcc/backend/metrics.go`).
 
 use std::time::Instant;
@@ -10,31 +10,31 @@ use prometheus::{
 
 use super::{counter, counters, gauge, histogram, registered};
 
-/// Counted by the member that was asked.
+/// Request metrics, recorded by the member that received the request.
 pub(crate) struct Asked {
-    /// Linearizable reads that waited for the leader's word in vain.
+    /// Linearizable reads that timed out waiting for the leader.
     pub(crate) reads_slow: IntCounter,
-    /// Linearizable reads that failed otherwise.
+    /// Linearizable reads that failed for another reason.
     pub(crate) reads_failed: IntCounter,
-    /// Learners that were promoted as this member was asked to.
+    /// Successful learner promotions requested through this member.
     pub(crate) promoted: IntCounter,
-    /// By reason.
+    /// Failed learner promotions, by reason.
     pub(crate) not_promoted: IntCounterVec,
-    /// Duration of each hash of all there is, in seconds.
+    /// Duration of each `Hash` call, in seconds.
     pub(crate) hash_seconds: Histogram,
     /// Duration of each hash of the keys up to a revision, in seconds.
     pub(crate) hash_revision_seconds: Histogram,
-    /// Duration of each snapshot that a client gets, until it has all of it, in seconds.
+    /// Duration of each snapshot download by a client, in seconds.
     pub(crate) snapshot_seconds: Histogram,
-    /// Duration of each range in the state that was read, and that was refused, in seconds.
+    /// Duration of successful and of failed range reads, in seconds.
     range_seconds: [Histogram; 2],
     /// Duration of each defragmentation, in seconds.
     defragment_seconds: Histogram,
-    /// 1 while one is under way.
+    /// 1 while a defragmentation is in progress.
     defragmenting: IntGauge,
 }
 
-/// A defragmentation that is under way until this is dropped.
+/// A guard that reports a defragmentation as in progress until it is dropped.
 pub(crate) struct Defragmenting {
     under_way: IntGauge,
     _timer: HistogramTimer,
@@ -115,7 +115,7 @@ impl Asked {
         answer
     }
 
-    /// A defragmentation begins.
+    /// Records the start of a defragmentation.
     pub(crate) fn defragment(&self) -> Defragmenting {
         self.defragmenting.set(1);
         let under_way = self.defragmenting.clone();
@@ -132,7 +132,8 @@ fn range_seconds(registry: &Registry) -> prometheus::Result<[Histogram; 2]> {
     Ok([of("true")?, of("false")?])
 }
 
-/// A histogram with buckets of etcd's: so many, the first of so many seconds, each twice the one before.
+/// Creates a histogram with etcd's buckets: `count` buckets that start at `first` seconds and
+/// double each time.
 fn doubling(
     registry: &Registry,
     name: &str,

@@ -1,5 +1,5 @@
-//! The API's procedures, and what is counted of each: begun, ended with which code, for how long; its
-//! messages; and which version of the API its client speaks.
+//! The list of RPCs and their metrics: calls started, result codes, latency, message counts and
+//! client API versions.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -12,19 +12,21 @@ use tonic::Code;
 use super::super::gateway;
 use super::{counters, registered};
 
-/// What a client that does not tell its version has (etcd `server/etcdserver/api/v3rpc/interceptor.go`).
+/// The label for a client that does not report its version (etcd
+/// `server/etcdserver/api/v3rpc/interceptor.go`).
 const UNKNOWN_VERSION: &str = "unknown";
 
-/// Bytes of a version at most. Texts that are none are not counted by themselves: each would be there for ever.
+/// The maximum length of a version in bytes. Invalid versions get no label of their own, because
+/// label values are never freed.
 const VERSION_BYTES_MAX: usize = 8;
 
 macro_rules! rpcs {
     ($($name:ident = $kind:literal $service:literal $method:literal $json:literal;)*) => {
-        /// A procedure of the API, for counting.
+        /// Identifies an RPC in the metrics.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Rpc { $($name,)* }
 
-        /// All of them, in the order of [`Rpc`].
+        /// All RPCs, in the order of [`Rpc`].
         const RPCS: &[Procedure] = &[$(Procedure {
             rpc: Rpc::$name,
             labels: [$kind, $service, $method],
@@ -34,24 +36,24 @@ macro_rules! rpcs {
     };
 }
 
-/// A procedure's names.
+/// The labels and paths of an RPC.
 struct Procedure {
     rpc: Rpc,
     /// Kind, service and method, as go-grpc-prometheus labels them.
     labels: [&'static str; 3],
-    /// Where gRPC finds it.
+    /// The gRPC path.
     path: &'static str,
-    /// Where the gateway has it, below `/v3/`.
+    /// The gateway path, relative to `/v3/`.
     json: &'static str,
 }
 
 impl Procedure {
-    /// Of a call with one request and one answer.
+    /// Returns whether the RPC has one request and one response.
     fn is_unary(&self) -> bool {
         self.labels.first() == Some(&"unary")
     }
 
-    /// Of a call with one request, however many answers.
+    /// Returns whether the RPC has a single request, with any number of responses.
     fn has_one_request(&self) -> bool {
         self.labels.first() != Some(&"bidi_stream")
     }
@@ -109,7 +111,7 @@ rpcs! {
     Resign = "unary" "v3electionpb.Election" "Resign" "election/resign";
 }
 
-/// gRPC's codes by number, with the names Prometheus knows them by.
+/// The Prometheus label values of the gRPC codes, indexed by code.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -131,37 +133,38 @@ const CODES: [&str; 17] = [
 ];
 
 impl Rpc {
-    /// The procedure that a request's path names, whether it comes as gRPC or as JSON.
+    /// Looks up the RPC for a gRPC or gateway path.
     fn at(path: &str) -> Option<Self> {
         static PATHS: LazyLock<HashMap<&str, Rpc>> = LazyLock::new(|| {
-            // One that is not offered as JSON has no path there, and none is asked for by that.
+            // An RPC that the gateway does not offer has an empty JSON path, which no valid request
+            // uses.
             RPCS.iter().flat_map(|p| [(p.path, p.rpc), (p.json, p.rpc)]).collect()
         });
         let path = gateway::procedure(path).map_or(path, |json| {
-            // The paths of leases before etcd 3.4.
+            // The lease paths used before etcd 3.4.
             if json.starts_with("kv/lease/") { json.trim_start_matches("kv/") } else { json }
         });
         PATHS.get(path).copied()
     }
 }
 
-/// What is counted of each procedure, made once so that a call only adds to atomics.
+/// The per-RPC metrics, created in advance so that a call only updates atomics.
 pub(super) struct Calls {
-    /// Per procedure.
+    /// Started calls, per RPC.
     started: Vec<IntCounter>,
-    /// Per procedure; of those that answer once.
+    /// Latency, per unary RPC.
     seconds: Vec<Option<Histogram>>,
-    /// Per procedure, then per code.
+    /// Completed calls, per RPC and code.
     handled: Vec<Vec<IntCounter>>,
-    /// Per procedure: messages that came.
+    /// Received messages, per RPC.
     received: Vec<IntCounter>,
-    /// Per procedure: messages that were sent.
+    /// Sent messages, per RPC.
     sent: Vec<IntCounter>,
-    /// By kind and the version that the client speaks.
+    /// Requests, by call type and client API version.
     requests: IntCounterVec,
 }
 
-/// A counter for each procedure.
+/// Creates one counter for each RPC.
 fn per_procedure(
     registry: &Registry,
     name: &str,
@@ -172,7 +175,8 @@ fn per_procedure(
     RPCS.iter().map(|procedure| counters.get_metric_with_label_values(&procedure.labels)).collect()
 }
 
-/// A version as clients of etcd tell it (`3.5`), or that it is not known.
+/// Returns the version reported by an etcd client (`3.5`), or `unknown` if it is missing or
+/// invalid.
 fn known_version(told: Option<&str>) -> &str {
     let is_version = |text: &&str| {
         let of_one = |byte: u8| byte.is_ascii_digit() || byte == b'.';
@@ -240,8 +244,8 @@ impl Calls {
         })
     }
 
-    /// Counts a call that begins, from a client that tells this version. What is given observes how long it
-    /// takes, until it is dropped.
+    /// Records the start of a call from a client with the given version. The returned timer records
+    /// the latency when dropped.
     pub(super) fn begun(&self, path: &str, version: Option<&str>) -> Option<HistogramTimer> {
         let rpc = Rpc::at(path)?;
         self.started.get(rpc as usize)?.inc();
@@ -265,14 +269,14 @@ impl Calls {
         }
     }
 
-    /// Counts a message of a stream that came.
+    /// Counts a received stream message.
     pub(super) fn heard(&self, rpc: Rpc) {
         if let Some(counter) = self.received.get(rpc as usize) {
             counter.inc();
         }
     }
 
-    /// Counts a message of a stream that is sent.
+    /// Counts a sent stream message.
     pub(super) fn said(&self, rpc: Rpc) {
         if let Some(counter) = self.sent.get(rpc as usize) {
             counter.inc();

@@ -1,10 +1,11 @@
-//! How the checks of `/livez` and `/readyz` ended (etcd `server/etcdserver/api/etcdhttp/health.go`).
+//! Metrics for the results of `/livez` and `/readyz` checks (etcd
+//! `server/etcdserver/api/etcdhttp/health.go`).
 
 use prometheus::{IntCounterVec, IntGaugeVec, Registry};
 
 use super::{counters, gauges};
 
-/// Counted by the page, the check's name and its end.
+/// Check results by endpoint, check name and outcome.
 pub(crate) struct HealthChecks {
     last: IntGaugeVec,
     all: IntCounterVec,
@@ -28,7 +29,7 @@ impl HealthChecks {
         })
     }
 
-    /// Notes how a check of a page ended.
+    /// Records the result of a check.
     pub(crate) fn ended(&self, page: &str, name: &str, well: bool) {
         self.last.with_label_values(&[page, name]).set(i64::from(well));
         let status = if well { "success" } else { "error" };

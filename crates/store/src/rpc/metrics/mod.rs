@@ -1,4 +1,4 @@
-//! Counters under etcd's names, for `/metrics`. No key, value or name of a client is ever in them.
+//! The metrics for `/metrics`, under etcd's names. They never contain keys, values or client names.
 
 mod asked;
 mod calls;
@@ -26,13 +26,13 @@ use super::convert::alarm_type;
 use super::member::Member;
 use crate::store::types::MemberId;
 
-/// The counters of one member, with handles that other rooms feed.
+/// The metrics of one member, with handles that other modules update.
 pub struct Metrics {
     registry: Registry,
     calls: Calls,
-    /// Bytes that came from clients.
+    /// Bytes received from clients.
     pub(crate) client_received: IntCounter,
-    /// Bytes that clients were sent.
+    /// Bytes sent to clients.
     pub(crate) client_sent: IntCounter,
     /// Duration of each fdatasync of the log, in seconds.
     pub wal_fsync_seconds: Histogram,
@@ -40,11 +40,11 @@ pub struct Metrics {
     pub backend_commit_seconds: Histogram,
     /// Duration of writing a snapshot file, in seconds.
     pub snapshot_save_seconds: Histogram,
-    /// Times the leader changed as this member saw it.
+    /// Leader changes seen by this member.
     pub(crate) leader_changes: IntCounter,
     /// Proposals that failed.
     pub(crate) proposals_failed: IntCounter,
-    /// Proposals that wait.
+    /// Pending proposals.
     pub(crate) proposals_pending: IntGauge,
     /// Watchers that are open.
     pub(crate) watchers: IntGauge,
@@ -54,9 +54,9 @@ pub struct Metrics {
     pub(crate) events: IntCounter,
     pub(crate) health_success: IntCounter,
     pub(crate) health_failures: IntCounter,
-    /// How checks of `/livez` and `/readyz` ended.
+    /// The results of `/livez` and `/readyz` checks.
     pub(crate) checks: HealthChecks,
-    /// What else was asked of it.
+    /// Metrics for read, membership and maintenance requests.
     pub(crate) asked: Asked,
     process: Process,
     state: StateGauges,
@@ -64,7 +64,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// All counters at zero, in a registry of their own.
+    /// Creates all metrics in a new registry.
     pub fn new() -> prometheus::Result<Self> {
         let registry = Registry::new();
         let r = &registry;
@@ -140,18 +140,18 @@ impl Metrics {
         })
     }
 
-    /// Adds the numbers of another room.
+    /// Registers a collector from another module.
     ///
     /// # Errors
-    /// Something of the same name is there already.
+    /// Fails if a metric with the same name is already registered.
     pub fn register(&self, collector: impl Collector + 'static) -> prometheus::Result<()> {
         self.registry.register(Box::new(collector))
     }
 
-    /// The numbers of the peers of the member `local`, and who it is itself.
+    /// Registers the identity metrics of member `local` and returns its peer metrics.
     ///
     /// # Errors
-    /// They are there already.
+    /// Fails if they are already registered.
     pub fn of_member(&self, local: MemberId) -> prometheus::Result<PeerMetrics> {
         let one = |name: &str, help: &str, label: &str, value: &str| {
             let gauge = IntGauge::with_opts(Opts::new(name, help).const_label(label, value))?;
@@ -188,18 +188,18 @@ impl Metrics {
         PeerMetrics::new(&self.registry, local)
     }
 
-    /// Counts a call that begins, by its request's path and the version that its client tells; what is
-    /// given observes how long it takes, until it is dropped.
+    /// Records the start of a call by request path and client version. The returned timer records
+    /// the latency when dropped.
     pub(crate) fn begun(&self, path: &str, version: Option<&str>) -> Option<HistogramTimer> {
         self.calls.begun(path, version)
     }
 
-    /// Counts a message of a stream that came.
+    /// Counts a received stream message.
     pub(crate) fn heard(&self, rpc: Rpc) {
         self.calls.heard(rpc);
     }
 
-    /// Counts a message of a stream that is sent.
+    /// Counts a sent stream message.
     pub(crate) fn said(&self, rpc: Rpc) {
         self.calls.said(rpc);
     }
@@ -209,7 +209,7 @@ impl Metrics {
         self.calls.handled(rpc, code);
     }
 
-    /// The text that Prometheus reads, with the gauges as they are now.
+    /// Refreshes the gauges and renders all metrics in the Prometheus text format.
     pub(crate) fn render(&self, member: &Member) -> prometheus::Result<Vec<u8>> {
         self.process.refresh();
         self.state.set(member);
@@ -220,7 +220,7 @@ impl Metrics {
     }
 }
 
-/// What etcd 3.6 can switch on, with how far it is there, and whether this store does it.
+/// The feature gates of etcd 3.6: name, stage, and whether this store implements the feature.
 const FEATURES: [(&str, &str, bool); 7] = [
     ("CompactHashCheck", "ALPHA", false),
     ("InitialCorruptCheck", "ALPHA", false),
@@ -231,7 +231,7 @@ const FEATURES: [(&str, &str, bool); 7] = [
     ("TxnModeWriteWithSharedBuffer", "BETA", false),
 ];
 
-/// Gauges that are read at the time of asking.
+/// Gauges that are refreshed on each scrape.
 struct StateGauges {
     has_leader: IntGauge,
     is_leader: IntGauge,
@@ -331,7 +331,7 @@ impl StateGauges {
     }
 }
 
-/// The collector, with its handle in the registry.
+/// Registers a collector and returns it.
 fn registered<C: Collector + Clone + 'static>(
     registry: &Registry,
     collector: prometheus::Result<C>,
@@ -367,8 +367,8 @@ fn gauges(
     registered(registry, IntGaugeVec::new(Opts::new(name, help), labels))
 }
 
-/// A histogram with etcd's buckets for disk latencies: 1 ms doubled to 8 s, and two finer ones below
-/// because an SSD's fdatasync would all fall into the first.
+/// Creates a histogram with etcd's buckets for disk latency, doubling from 1 ms to 8 s. Two finer
+/// buckets are added because every fdatasync on an SSD would fall into the first.
 fn seconds(registry: &Registry, name: &str, help: &str) -> prometheus::Result<Histogram> {
     let mut buckets = vec![0.000_25, 0.000_5];
     buckets.extend(prometheus::exponential_buckets(0.001, 2.0, 14)?);

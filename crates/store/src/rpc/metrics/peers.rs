@@ -1,5 +1,4 @@
-//! What passes between this member and its peers, under etcd's names
-//! (etcd `server/etcdserver/api/rafthttp/metrics.go`).
+//! Metrics for peer traffic, under etcd's names (etcd `server/etcdserver/api/rafthttp/metrics.go`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +40,7 @@ struct SnapshotFamilies {
     seconds: HistogramVec,
 }
 
-/// One peer's, made when it is first heard of, so that what is sent only adds to atomics.
+/// The metrics of one peer, created on first use so that sending only updates atomics.
 struct Peer {
     active: IntGauge,
     disconnected: IntCounter,
@@ -62,7 +61,7 @@ struct Snapshots {
 }
 
 impl PeerMetrics {
-    /// Of the member `local`; in `registry`, without any peer yet.
+    /// Registers the peer metrics of member `local`, initially without peers.
     pub(super) fn new(registry: &Registry, local: MemberId) -> prometheus::Result<Self> {
         let families = Families::new(registry)?;
         Ok(Self { local: format!("{local:x}"), families, peers: RwLock::default() })

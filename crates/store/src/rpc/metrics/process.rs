@@ -1,5 +1,5 @@
-//! What this process takes, under the names that Prometheus's client libraries use. Read from `/proc`
-//! (proc(5)): the library's own collector costs four more crates.
+//! Process metrics under the standard Prometheus client names. They are read from `/proc`
+//! (proc(5)), because the library's own collector needs four more crates.
 
 use std::fs;
 
@@ -8,10 +8,10 @@ use rustix::process::{Resource, getrlimit};
 
 use super::{counter, gauge};
 
-/// Ticks in a second, as Linux tells times to programs (`USER_HZ`).
+/// The clock ticks per second that Linux reports to user space (`USER_HZ`).
 const TICKS: i64 = 100;
 
-/// Reads a number; `None` where the system does not tell it.
+/// Reads a value, or returns `None` if the system does not provide it.
 type Reading = fn() -> Option<i64>;
 
 const GAUGES: [(&str, &str, Reading); 6] = [
@@ -33,7 +33,7 @@ const GAUGES: [(&str, &str, Reading); 6] = [
     ("process_threads", "Number of OS threads in the process.", || stat(20)),
 ];
 
-/// The numbers of this process.
+/// The metrics of this process.
 pub(super) struct Process {
     cpu: parking_lot::Mutex<IntCounter>,
     gauges: Vec<(IntGauge, Reading)>,
@@ -49,7 +49,7 @@ impl Process {
         })
     }
 
-    /// Reads them again.
+    /// Refreshes all values.
     pub(super) fn refresh(&self) {
         for (gauge, read) in &self.gauges {
             gauge.set(read().unwrap_or(0));
@@ -60,13 +60,14 @@ impl Process {
     }
 }
 
-/// A field of `/proc/self/stat`, by its number in proc(5). The second is a name, which may have spaces.
+/// Reads a field of `/proc/self/stat` by its number in proc(5). Field 2 is a name and may contain
+/// spaces.
 fn stat(field: usize) -> Option<i64> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     text.rsplit_once(')')?.1.split_whitespace().nth(field.checked_sub(3)?)?.parse().ok()
 }
 
-/// The number behind `name` at the beginning of a line of a file.
+/// Reads the number that follows `name` at the start of a line in a file.
 fn named(path: &str, name: &str) -> Option<i64> {
     let text = fs::read_to_string(path).ok()?;
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()

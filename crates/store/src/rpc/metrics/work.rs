@@ -1,4 +1,4 @@
-//! How much a member's store did, under etcd's names (`server/storage/mvcc/metrics.go`,
+//! Metrics for store operations, under etcd's names (`server/storage/mvcc/metrics.go`,
 //! `server/lease/metrics.go`).
 
 use parking_lot::Mutex;
@@ -7,10 +7,10 @@ use prometheus::{IntCounter, IntGauge, Registry};
 use super::{counter, gauge};
 use crate::store::state::{State, Work};
 
-/// What one of them counts.
+/// Extracts the value of one counter.
 type Of = fn(&Work) -> u64;
 
-/// Name, help and what is counted.
+/// The name, help text and value of each counter.
 const COUNTERS: [(&str, &str, Of); 10] = [
     ("etcd_mvcc_put_total", "Total number of puts seen by this member.", |work| work.keys.puts),
     ("etcd_mvcc_delete_total", "Total number of deletes seen by this member.", |work| {
@@ -44,9 +44,9 @@ const COUNTERS: [(&str, &str, Of); 10] = [
     }),
 ];
 
-/// What the state counts itself, copied at the time of asking.
+/// Metrics copied from the state's own counters on each scrape.
 pub(super) struct WorkCounters {
-    /// Two who ask at once must not both add what is new.
+    /// Locked, so that concurrent scrapes do not both add the same increase.
     counters: Mutex<Vec<(IntCounter, Of)>>,
     put_bytes: IntGauge,
     keys: IntGauge,

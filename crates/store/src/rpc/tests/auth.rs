@@ -1,4 +1,4 @@
-//! Users, rights and tokens as clients meet them.
+//! Tests of users, permissions and tokens through the client API.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,7 +16,7 @@ async fn auth(fixture: &Fixture) -> AuthClient<Channel> {
     AuthClient::new(fixture.channel().await)
 }
 
-/// A request with a token.
+/// Builds a request with a token.
 fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
@@ -35,13 +35,14 @@ fn grant(user: &str, role: &str) -> pb::AuthUserGrantRoleRequest {
     pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() }
 }
 
-/// A client whose calls are those of a user.
+/// Creates a client that authenticates as the given user.
 fn client_of(fixture: &Fixture, name: &str, password: &str) -> Client {
     let user = User { name: name.to_owned(), password: password.into() };
     connect_with(&[format!("http://{}", fixture.address)], None, Some(user)).unwrap()
 }
 
-/// Root, and `u` who may read and write keys that begin with `u`; enabled.
+/// Starts a server with authentication enabled and two users: root, and `u`, who may read and write
+/// keys that start with `u`.
 pub(super) async fn enabled() -> (Fixture, AuthClient<Channel>) {
     let fixture = Fixture::new().await;
     let mut auth = auth(&fixture).await;

@@ -1,4 +1,4 @@
-//! The Cluster service.
+//! Tests of the Cluster service.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ async fn a_linearizable_list_shows_no_member_as_it_was_before() {
     let fixture = Fixture::new().await;
     let mut cluster = fixture.client.cluster.clone();
     cluster.member_add(add("http://127.0.0.1:9", true)).await.unwrap();
-    // Its promotion is applied, which the status does not tell yet.
+    // Simulate a promotion that is applied but not yet reflected in the status.
     fixture.solo.change_status(|status| status.applied_index -= 1);
     let list = cluster.member_list(pb::MemberListRequest { linearizable: true });
     let mut list = std::pin::pin!(list);

@@ -1,4 +1,4 @@
-//! The API as JSON.
+//! Tests of the JSON gateway.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use super::{Fixture, bytes};
 use crate::raft::api::ConsensusError;
 
-/// Sends a request; gives the answer as it begins.
+/// Sends a request and returns the response as soon as its headers arrive.
 async fn send(
     fixture: &Fixture,
     request: http::Request<Full<bytes::Bytes>>,
@@ -28,12 +28,12 @@ fn request(path: &str, body: &str) -> http::Request<Full<bytes::Bytes>> {
     builder.body(Full::new(bytes(body))).unwrap()
 }
 
-/// Status and body of a call.
+/// Makes a call and returns its status and body.
 pub(super) async fn call(fixture: &Fixture, path: &str, body: &Value) -> (u16, Value) {
     answered(send(fixture, request(path, &body.to_string())).await).await
 }
 
-/// The same with a token.
+/// Makes a call with a token and returns its status and body.
 pub(super) async fn call_as(
     fixture: &Fixture,
     path: &str,
@@ -51,7 +51,7 @@ async fn answered(answer: http::Response<Incoming>) -> (u16, Value) {
     (status, serde_json::from_slice(&body).unwrap())
 }
 
-/// The next line of a stream.
+/// Reads the next line of a stream.
 async fn line(stream: &mut Incoming) -> Option<Value> {
     let frame = stream.frame().await?.unwrap();
     let data = frame.into_data().unwrap();
@@ -195,7 +195,7 @@ async fn a_call_ends_when_its_time_is_over() {
     assert_eq!((status, &told["code"]), (504, &json!(4)));
     assert_eq!(told["message"], json!("context deadline exceeded"));
 
-    // A range of one key, as gRPC frames it.
+    // A range request for one key, in gRPC framing.
     let mut grpc = request("/etcdserverpb.KV/Range", "\0\0\0\0\x03\x0a\x01a");
     let headers = grpc.headers_mut();
     headers.insert("content-type", "application/grpc".parse().unwrap());

@@ -1,4 +1,4 @@
-//! What is asked over plain HTTP.
+//! Tests of the plain HTTP endpoints.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -8,7 +8,7 @@ use crate::raft::api::ConsensusError;
 use crate::rpc::pb::etcdserverpb as pb;
 use crate::store::types::AlarmKind;
 
-/// Status code and body of a GET over HTTP/1.1.
+/// Sends a GET over HTTP/1.1 and returns the status code and body.
 async fn get(fixture: &Fixture, path: &str) -> (u16, String) {
     ask(fixture, "GET", path).await
 }

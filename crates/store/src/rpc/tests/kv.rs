@@ -1,4 +1,4 @@
-//! The KV service.
+//! Tests of the KV service.
 
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataValue;
@@ -20,7 +20,7 @@ fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The kind of transaction an API server sends: if unchanged then put, else read.
+/// Builds the transaction that a Kubernetes API server sends: put if unchanged, otherwise read.
 fn swap(key: &str, mod_revision: i64, value: &str) -> pb::TxnRequest {
     pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -146,7 +146,7 @@ async fn a_transaction_takes_one_branch() {
     let made = kv.txn(swap("a", 0, "1")).await.unwrap().into_inner();
     assert!(made.succeeded);
     let Some(Answer::ResponsePut(inner)) = &made.responses[0].response else { panic!("{made:?}") };
-    // Inside, the header holds the revision alone.
+    // An inner header contains only the revision.
     let revision_only = pb::ResponseHeader { revision: 2, ..Default::default() };
     assert_eq!(inner.header, Some(revision_only));
     let refused = kv.txn(swap("a", 0, "2")).await.unwrap().into_inner();
@@ -161,7 +161,7 @@ async fn a_transaction_takes_one_branch() {
 #[tokio::test]
 async fn malformed_requests_are_refused_before_anything_is_done() {
     let fixture = Fixture::new().await;
-    // Whatever reaches consensus would answer with this instead.
+    // A request that reached consensus would fail with this error instead.
     fixture.solo.fail(Some(ConsensusError::Stopped));
     let mut kv = fixture.client.kv.clone();
     let invalid = Code::InvalidArgument;
@@ -317,7 +317,7 @@ async fn a_compressed_request_gets_a_compressed_answer() {
     let answer = accepting.clone().range(get("a")).await.unwrap();
     assert_eq!(encoding(&answer), None);
     assert_eq!(answer.into_inner().kvs[0].value.len(), 10_000);
-    // What would be too long when it is unpacked is refused.
+    // A request that is too large after decompression is rejected.
     let long = put("b", &"1".repeat(4 * 1024 * 1024));
     assert!(compressing.put(long).await.is_err());
     assert_eq!(compressing.range(get("b")).await.unwrap().into_inner().count, 0);

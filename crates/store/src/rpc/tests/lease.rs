@@ -1,4 +1,4 @@
-//! The Lease service.
+//! Tests of the Lease service.
 
 use futures::{StreamExt, stream};
 use tonic::Code;

@@ -1,4 +1,4 @@
-//! The Maintenance and the health service.
+//! Tests of the Maintenance and Health services.
 
 use futures::TryStreamExt;
 use sha2::{Digest, Sha256};

@@ -1,4 +1,5 @@
-//! The services over real sockets, with one member whose consensus is to apply at once.
+//! Tests of the services over real sockets, using one member with a fake consensus that applies
+//! commands immediately.
 
 mod auth;
 mod cluster;
@@ -31,12 +32,12 @@ use super::metrics::Metrics;
 use super::pb::etcdserverpb as pb;
 use crate::store::state::State;
 
-/// Generous: the tests run beside others on small machines.
+/// A generous timeout, because the tests run in parallel on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 const IDENTITY: Identity = Identity { cluster: 0xc1, member: 1 };
 
-/// A running server and a client of it.
+/// A running server and a client connected to it.
 struct Fixture {
     address: SocketAddr,
     client: Client,
@@ -87,7 +88,7 @@ impl Fixture {
         Self { address, client, solo, metrics, stop }
     }
 
-    /// A connection for a service that [`Client`] has no part for.
+    /// Opens a channel for a service that [`Client`] does not cover.
     async fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).unwrap();
         endpoint.connect().await.unwrap()
@@ -118,7 +119,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
-/// That a call was refused with this code and text.
+/// Asserts that a call failed with the given code and message.
 fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
     let status = answer.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, text));

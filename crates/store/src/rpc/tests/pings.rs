@@ -1,4 +1,4 @@
-//! Clients that ping too often, byte by byte.
+//! Tests of the ping limit, using raw HTTP/2 bytes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{Fixture, PATIENCE};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0k3sup-rs";
 
-/// Everything that comes until the server closes, as kind and payload of each frame.
+/// Reads until the server closes the connection, and returns the type and payload of each frame.
 async fn frames(stream: &mut TcpStream) -> Vec<(u8, Vec<u8>)> {
     let mut bytes = Vec::new();
     let all = stream.read_to_end(&mut bytes);
@@ -35,7 +35,7 @@ async fn a_client_that_pings_too_often_is_told_so_and_sent_away() {
         stream.write_all(PING).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // What comes with the one too many is dropped.
+    // Data that arrives together with the offending ping is discarded.
     stream.write_all(&PING.repeat(20)).await.unwrap();
     let frames = frames(&mut stream).await;
     let pongs: Vec<_> = frames.iter().filter(|(kind, _)| *kind == 6).collect();
@@ -43,6 +43,6 @@ async fn a_client_that_pings_too_often_is_told_so_and_sent_away() {
     let (kind, farewell) = frames.last().unwrap();
     assert_eq!(*kind, 7, "{frames:?}");
     assert_eq!(farewell, b"\0\0\0\0\0\0\0\x0btoo_many_pings");
-    // Others are served as before.
+    // Other clients are unaffected.
     fixture.put("a", "1").await;
 }

@@ -1,4 +1,4 @@
-//! The API over a WebSocket.
+//! Tests of the gateway over WebSocket.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{Fixture, PATIENCE};
 
 type Socket = WebSocketStream<TcpStream>;
 
-/// Asks for a WebSocket; gives the head of the answer.
+/// Requests a WebSocket upgrade and returns the response headers.
 async fn ask(fixture: &Fixture, path: &str, headers: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(fixture.address).await.unwrap();
     let request = format!(
@@ -43,7 +43,7 @@ async fn say(socket: &mut Socket, message: &Value) {
     socket.send(Message::text(message.to_string())).await.unwrap();
 }
 
-/// The next message, which is one of text.
+/// Receives the next message, which must be a text message.
 async fn hear(socket: &mut Socket) -> Value {
     let next = tokio::time::timeout(PATIENCE, socket.next());
     let message = next.await.unwrap().unwrap().unwrap();
@@ -68,7 +68,7 @@ async fn a_watch_goes_both_ways() {
     assert!(socket.next().await.unwrap().unwrap().is_pong());
     say(&mut socket, &json!({ "cancel_request": { "watch_id": 7 } })).await;
     assert_eq!(hear(&mut socket).await["result"]["canceled"], json!(true));
-    // The call ends with the socket, and with it its watchers.
+    // Closing the socket ends the call and its watchers.
     assert_eq!(fixture.metrics.watchers.get(), 1);
     socket.close(None).await.unwrap();
     let gone = async {

@@ -1,4 +1,4 @@
-//! A cluster of one whose log is the order of calls.
+//! A fake single-member consensus that applies commands in call order.
 
 use std::fs::File;
 use std::io::{self, Seek, Write};
@@ -15,15 +15,15 @@ use crate::rpc::disk::Disk;
 use crate::store::state::State;
 use crate::store::types::{AlarmKind, Command, LeaseId, MemberId, MemberRecord};
 
-/// Consensus that applies at once, and fails when it is told to.
+/// A fake consensus that applies commands immediately and supports fault injection.
 pub(super) struct Solo {
     state: Arc<State>,
     status: watch::Sender<RaftStatus>,
     index: Mutex<u64>,
     failure: Mutex<Option<ConsensusError>>,
-    /// Linearizable reads are never answered.
+    /// If set, linearizable reads never complete.
     pub(super) stalled: AtomicBool,
-    /// What [`Disk::snapshot`] gives.
+    /// The data that [`Disk::snapshot`] returns.
     pub(super) snapshot: Mutex<Vec<u8>>,
 }
 
@@ -48,7 +48,7 @@ impl Solo {
         solo
     }
 
-    /// Fails every call from now on, or none.
+    /// Makes all further calls fail with `failure`, or succeed if it is `None`.
     pub(super) fn fail(&self, failure: Option<ConsensusError>) {
         *self.failure.lock() = failure;
     }

@@ -1,4 +1,4 @@
-//! TLS with certificates on both sides, and the client's choice of a member.
+//! Tests of mutual TLS and client failover.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::rpc::client::{Client, ClientError, TlsFiles, connect};
 use crate::rpc::member::Settings;
 use crate::store::types::{AuthChange, Command};
 
-/// Makes an authority and a certificate for 127.0.0.1 that serves both sides, as files.
+/// Writes a CA and a certificate for 127.0.0.1 that both server and client use.
 fn make_files(directory: &Path) -> TlsFiles {
     let mut params = CertificateParams::new(vec![]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -39,7 +39,7 @@ fn make_files(directory: &Path) -> TlsFiles {
     files
 }
 
-/// A server's side that wants a certificate of the client's.
+/// Builds a server configuration that requires a client certificate.
 fn server_config(files: &TlsFiles) -> Arc<rustls::ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
@@ -123,7 +123,7 @@ async fn a_client_goes_to_a_member_that_answers_and_stays_there() {
     };
     assert_eq!(versions(&first).await, [3]);
     first.stop.cancel();
-    // Calls may fail, or still be answered by the one that stops, until the other is found.
+    // Until the client fails over, calls may fail or still reach the stopping member.
     while versions(&second).await.is_empty() {
         let _ = is_served(&client).await;
     }

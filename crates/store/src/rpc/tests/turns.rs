@@ -1,4 +1,4 @@
-//! Locks and elections.
+//! Tests of locks and elections.
 
 use tonic::Code;
 use tonic::transport::Channel;
@@ -31,7 +31,7 @@ async fn a_lock_is_held_by_one_at_a_time() {
     let mut other = client.clone();
     let second = tokio::spawn(async move { other.lock(request(0x20)).await });
     let all = pb::RangeRequest { key: bytes("l/20"), ..Default::default() };
-    // The second is in the queue.
+    // Wait until the second client is queued.
     while fixture.client.kv.clone().range(all.clone()).await.unwrap().into_inner().count == 0 {
         tokio::task::yield_now().await;
     }

@@ -1,4 +1,4 @@
-//! The Watch service.
+//! Tests of the Watch service.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::rpc::member::Settings;
 use crate::rpc::pb::mvccpb::event::EventType;
 use pb::watch_request::RequestUnion;
 
-/// One stream of watches.
+/// The client side of a watch stream.
 struct Watch {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
@@ -42,7 +42,7 @@ impl Watch {
         self.responses.message().await.unwrap().unwrap()
     }
 
-    /// Creates a watcher and gives the answer.
+    /// Creates a watcher and returns the response.
     async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.send(RequestUnion::CreateRequest(request)).await;
         let created = self.next().await;
@@ -55,12 +55,12 @@ impl Watch {
     }
 }
 
-/// A watch of everything.
+/// Builds a request that watches all keys.
 fn all() -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { range_end: bytes("\0"), ..Default::default() }
 }
 
-/// Key, value and kind of each event.
+/// Returns the key, value and type of each event.
 fn told(response: &pb::WatchResponse) -> Vec<(String, String, EventType)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let pair = |event: &crate::rpc::pb::mvccpb::Event| {
@@ -222,7 +222,7 @@ async fn a_cancelled_watch_says_so_and_is_silent() {
     watch.create(all()).await;
     watch.create(all()).await;
     let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
-    // An unknown number is not answered.
+    // An unknown watch ID gets no response.
     watch.send(cancel(9)).await;
     watch.send(cancel(0)).await;
     let cancelled = watch.next().await;

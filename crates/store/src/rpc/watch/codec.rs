@@ -1,5 +1,5 @@
-//! How a watch response is encoded: the fields before the events as any message, then the events,
-//! each of which was encoded once for all watchers that it goes to.
+//! Encodes watch responses. The leading fields are encoded normally, followed by the events, each
+//! of which is encoded only once for all its watchers.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::rpc::pb::etcdserverpb::{WatchRequest, WatchResponse};
 use crate::store::types::Event;
 use crate::store::watch::SharedEvent;
 
-/// The number of `WatchResponse.events`.
+/// The field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
 /// A watch response whose events are in wire form.
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
-    /// All but the events.
+    /// All fields except the events.
     pub(crate) head: WatchResponse,
     /// The events, each with the field's tag and length in front.
     pub(crate) events: Vec<Bytes>,
@@ -34,7 +34,7 @@ impl From<WatchResponse> for Reply {
 }
 
 impl Reply {
-    /// The same as one message.
+    /// Converts the reply into an ordinary message.
     pub(crate) fn message(self) -> Result<WatchResponse, Status> {
         let mut message = self.head;
         for event in self.events {
@@ -43,13 +43,13 @@ impl Reply {
         Ok(message)
     }
 
-    /// How many bytes it takes.
+    /// Returns the encoded size in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         self.head.encoded_len() + self.events.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
-/// An event as it stands in a response, with or without the pair before it.
+/// Encodes an event for a response, with or without the previous key-value pair.
 pub(crate) fn encode(event: &Arc<SharedEvent>, prev_kv: bool) -> Bytes {
     event.encoded(prev_kv, |event, prev_kv| {
         let prev_kv = event.prev_kv.as_ref().filter(|_| prev_kv).cloned();
@@ -61,7 +61,7 @@ pub(crate) fn encode(event: &Arc<SharedEvent>, prev_kv: bool) -> Bytes {
     })
 }
 
-/// prost's codec, but for the replies.
+/// A prost codec with a custom encoder for replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WatchCodec;
 

@@ -1,8 +1,8 @@
 //! The Watch service.
 //!
-//! A stream has no task and no queue of its own: its answers are a state machine (`session`) that
-//! is asked for the next one when the connection has room for it, and then takes what the client
-//! said or what happened to keys. A client that does not read holds back nothing but itself.
+//! A stream has no task or queue of its own. Its responses come from a state machine (`session`)
+//! that is polled when the connection can accept more data, and that then processes client requests
+//! and key events. A client that does not read blocks only itself.
 
 mod codec;
 mod session;
@@ -24,15 +24,15 @@ use super::member::{Member, On};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb::{WatchRequest, WatchResponse};
 
-/// The path of the one procedure.
+/// The path of the service's only RPC.
 pub(crate) const PATH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Watch over a member.
+/// The Watch service of a member.
 #[derive(Clone)]
 pub(crate) struct WatchService(pub(crate) Member);
 
 impl WatchService {
-    /// Serves a call to [`PATH`]. Requests may have `limit` bytes.
+    /// Serves a call to [`PATH`]. Requests are limited to `limit` bytes.
     pub(crate) async fn serve(self, request: Request<Incoming>, limit: usize) -> Response<Body> {
         let mut grpc = Grpc::new(WatchCodec)
             .apply_max_message_size_config(Some(limit), None)
@@ -41,8 +41,7 @@ impl WatchService {
         grpc.streaming(self, request).await
     }
 
-    /// The same for a caller that is no gRPC client: requests come from and answers go to whoever
-    /// made this call.
+    /// Opens a watch stream for an in-process caller, without gRPC framing.
     pub(crate) fn open(
         &self,
         request: tonic::Request<Requests>,

@@ -1,5 +1,5 @@
-//! One stream of watches: what the client said, what happened, and what is answered in which order
-//! (etcd `server/etcdserver/api/v3rpc/watch.go`).
+//! The state machine of one watch stream, which orders the responses to client requests and key
+//! events (etcd `server/etcdserver/api/v3rpc/watch.go`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,48 +22,48 @@ use crate::store::watch::{Delivery, WatchError, WatchId, WatchRequest, WatchStre
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 
-/// The number that stands for no watcher, or for all of a stream.
+/// The watch ID that means no watcher, or all watchers of a stream.
 const NO_WATCHER: WatchId = -1;
 
-/// About how many bytes of events one response carries, unless one revision has more.
+/// The approximate size limit of the events in one response, unless a single revision is larger.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// How often a request for progress that cannot be answered yet is looked at again.
+/// The retry interval for a progress request that cannot be answered yet.
 const PROGRESS_RETRY: Duration = Duration::from_millis(100);
 
-/// What the client says, in order.
+/// A client's stream of watch requests.
 pub(crate) type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
 
-/// One stream.
+/// The state of one watch stream.
 pub(super) struct Session {
     member: Member,
     requests: Requests,
     credentials: Credentials,
-    /// The client said that it will say no more; its watchers go on.
+    /// Whether the client has closed its sending side. Its watchers remain active.
     heard_all: bool,
     watchers: WatchStream,
-    /// Answers that are ready, in order.
+    /// The queued responses, in order.
     replies: VecDeque<Reply>,
-    /// Watchers that want to hear that nothing happened, and whether nothing did since the last
-    /// tick.
+    /// The watchers that requested progress notifications, and whether each has been idle since the
+    /// last tick.
     quiet: BTreeMap<WatchId, bool>,
     tick: Interval,
-    /// Watchers that take a response in parts.
+    /// The watchers that accept fragmented responses.
     fragmented: BTreeSet<WatchId>,
-    /// The client asked how far the whole stream is.
+    /// Whether the client requested the progress of the whole stream.
     progress_wanted: bool,
     /// Becomes ready when the member ends the stream.
     end: BoxFuture<'static, ApiError>,
-    /// How it ended.
+    /// The status code with which the stream ended.
     ended: Option<Code>,
 }
 
 impl Session {
-    /// A stream without watchers.
+    /// Creates a stream without watchers.
     pub(super) fn new(member: Member, request: Request<Requests>) -> Self {
         member.metrics.watch_streams.inc();
         let end = member.end_of_stream(needs_leader(request.metadata()));
-        // Up to a tenth later, so that watchers made together are not told together.
+        // Add up to 10% jitter, so that watchers created together are not notified together.
         let interval = member.settings.progress_notify_interval;
         let interval = interval + interval.mul_f64(rand::random_range(0.0..0.1));
         let mut tick = interval_at(Instant::now() + interval, interval);
@@ -84,7 +84,7 @@ impl Session {
         }
     }
 
-    /// The next response; `None` after the last.
+    /// Returns the next response, or `None` after the last.
     pub(super) async fn next(&mut self) -> Option<Result<Reply, Status>> {
         loop {
             if let Some(reply) = self.replies.pop_front() {
@@ -101,7 +101,7 @@ impl Session {
         }
     }
 
-    /// Waits for one thing to happen and queues what is to be said about it.
+    /// Waits for one request, event or timer, and queues the resulting responses.
     async fn step(&mut self) -> Result<(), Status> {
         tokio::select! {
             reason = &mut self.end => return Err(reason.into()),
@@ -169,7 +169,7 @@ impl Session {
         self.refuse(refusal);
     }
 
-    /// Tells that there will be no watcher.
+    /// Queues a response that rejects a create request.
     fn refuse(&mut self, cancel_reason: String) {
         let head = self.head(NO_WATCHER, self.member.state.revision());
         let reply = pb::WatchResponse { created: true, canceled: true, cancel_reason, ..head };
@@ -215,7 +215,7 @@ impl Session {
         }
     }
 
-    /// Tells the watchers that had no event since the last tick how far they are.
+    /// Sends a progress notification to each watcher that had no event since the last tick.
     fn tell_quiet(&mut self) {
         let due: Vec<WatchId> =
             self.quiet.iter().filter(|(_, quiet)| **quiet).map(|(id, _)| *id).collect();
@@ -227,8 +227,8 @@ impl Session {
         self.quiet.values_mut().for_each(|quiet| *quiet = true);
     }
 
-    /// Tells how far the whole stream is, once everything up to there was queued. Where etcd drops
-    /// a request that comes too early, it is kept here until it can be answered.
+    /// Reports the progress of the whole stream once all events up to that revision are queued.
+    /// etcd drops a request that arrives too early; here it waits until it can be answered.
     fn answer_progress(&mut self) {
         if !self.progress_wanted {
             return;
@@ -247,12 +247,12 @@ impl Session {
     }
 }
 
-/// A refusal as etcd tells it here: as Go prints an error of gRPC, with its code.
+/// Formats an error as etcd does here: like a Go gRPC error, including its code.
 fn as_go_prints(ApiError(code, text): ApiError) -> String {
     format!("rpc error: code = {code:?} desc = {text}")
 }
 
-/// Whether the client may read what it wants to watch.
+/// Checks that the client may read the range it wants to watch.
 async fn permitted(
     member: &Member,
     credentials: &Credentials,
@@ -261,7 +261,7 @@ async fn permitted(
     let caller = member.caller_with(credentials).await?;
     let mut range = KeyRange { key: request.key.clone(), end: request.range_end.clone() };
     if range.key.is_empty() {
-        // No key is the first key.
+        // An empty key means the smallest key.
         range.key = Bytes::from_static(&[0]);
     }
     member.permit(|auth, _| auth.permit_read(caller.as_ref(), &range))
@@ -273,13 +273,13 @@ impl Drop for Session {
         let left = i64::try_from(self.watchers.watch_ids().count()).unwrap_or(0);
         metrics.watchers.sub(left);
         metrics.watch_streams.dec();
-        // A stream that nobody ended was dropped by the client.
+        // If the server did not end the stream, the client dropped it.
         metrics.handled(Rpc::Watch, self.ended.unwrap_or(Code::Cancelled));
     }
 }
 
-/// Splits a response into parts that are smaller than `bytes_max`, or have one event only. All but
-/// the last say that more follows.
+/// Splits a response into fragments that are smaller than `bytes_max` or contain a single event.
+/// All but the last have the `fragment` flag set.
 fn fragments(reply: Reply, bytes_max: usize) -> Vec<Reply> {
     if reply.events.len() < 2 || reply.encoded_len() < bytes_max {
         return vec![reply];

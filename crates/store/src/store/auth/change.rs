@@ -1,86 +1,87 @@
-//! The words in which users, roles and rights are changed, and callers are named.
+//! The types that describe callers and changes to users, roles and permissions.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Permission, TokenHash};
 use crate::store::types::KeyRange;
 
-/// Who asks for something.
+/// The authenticated user behind a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
     /// The user's name.
     pub user: String,
-    /// The revision of users and roles when the user showed who it is.
+    /// The auth revision at which the user authenticated.
     pub revision: u64,
 }
 
-/// A change of users, roles and rights. Passwords come as bcrypt hashes, tokens as SHA-256.
+/// A change to users, roles or permissions. Passwords are bcrypt hashes, and tokens are SHA-256
+/// hashes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthChange {
-    /// From now on everybody has to be somebody.
+    /// Enables authentication.
     Enable,
-    /// From now on nobody has to be anybody.
+    /// Disables authentication.
     Disable,
-    /// A user whose password was checked gets a token.
+    /// Issues a token to a user whose password was verified.
     Login {
         /// The user's name.
         user: String,
-        /// What stands for the token.
+        /// The hash of the token.
         token: TokenHash,
     },
-    /// A new user.
+    /// Adds a user.
     UserAdd {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// The hash of its password, if it has one.
+        /// The password hash, if the user has a password.
         password: Option<String>,
     },
-    /// A user ends.
+    /// Deletes a user.
     UserDelete {
-        /// Its name.
+        /// The user's name.
         name: String,
     },
-    /// A user's password changes.
+    /// Changes a user's password.
     UserPassword {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// The hash of its new password.
+        /// The hash of the new password.
         password: String,
     },
-    /// A user gets a role.
+    /// Grants a role to a user.
     UserGrant {
         /// The user's name.
         name: String,
         /// The role's name.
         role: String,
     },
-    /// A user loses a role.
+    /// Revokes a role from a user.
     UserRevoke {
         /// The user's name.
         name: String,
         /// The role's name.
         role: String,
     },
-    /// A new role.
+    /// Adds a role.
     RoleAdd {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
-    /// A role ends.
+    /// Deletes a role.
     RoleDelete {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
-    /// A role gets a permission, or another one for the same range.
+    /// Grants a permission to a role, replacing any permission for the same range.
     RoleGrant {
-        /// Its name.
+        /// The role's name.
         name: String,
         /// The permission.
         permission: Permission,
     },
-    /// A role loses the permission of a range.
+    /// Revokes a role's permission for a range.
     RoleRevoke {
-        /// Its name.
+        /// The role's name.
         name: String,
         /// The range.
         range: KeyRange,
@@ -88,7 +89,7 @@ pub enum AuthChange {
 }
 
 impl std::fmt::Debug for AuthChange {
-    /// Without hashes: they are not for logs.
+    /// Omits the hashes, which must not be logged.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = match self {
             Self::Enable => return f.write_str("Enable"),

@@ -1,7 +1,8 @@
-//! Users, roles and what they may do: replicated as keys are, checked when a command is applied.
+//! Users, roles and permissions. They are replicated like keys and checked when a command is
+//! applied.
 //!
-//! Pure, and without a clock: passwords come hashed, and how long a token lasts is for whoever
-//! holds the clock. The rules are those of etcd's `server/auth/store.go`.
+//! This module has no I/O and no clock: passwords arrive hashed, and the caller expires tokens. The
+//! rules are those of etcd's `server/auth/store.go`.
 
 mod change;
 mod permit;
@@ -17,43 +18,43 @@ use serde::{Deserialize, Serialize};
 pub use self::change::{AuthChange, Caller};
 use super::types::{KeyRange, StoreError};
 
-/// The user and the role that may do everything.
+/// The name of the superuser and of its role.
 const ROOT: &str = "root";
 
-/// Why users, roles or their rights do not allow it. Each maps to one of etcd's errors.
+/// An authentication or authorization failure. Each variant maps to an etcd error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AuthError {
-    /// Nobody can be root yet.
+    /// The user `root` does not exist.
     #[error("root user does not exist")]
     RootUserNotFound,
-    /// The user `root` is not root.
+    /// The user `root` does not have the role `root`.
     #[error("root user does not have root role")]
     RootRoleNotGranted,
-    /// The name is taken.
+    /// The user already exists.
     #[error("user name already exists")]
     UserExists,
-    /// No user is named.
+    /// The user name is empty.
     #[error("user name is empty")]
     UserEmpty,
     /// No such user.
     #[error("user name not found")]
     UserNotFound,
-    /// The name is taken.
+    /// The role already exists.
     #[error("role name already exists")]
     RoleExists,
     /// No such role.
     #[error("role name not found")]
     RoleNotFound,
-    /// No role is named.
+    /// The role name is empty.
     #[error("role name is empty")]
     RoleEmpty,
-    /// No such user, or another password.
+    /// The user does not exist or the password is wrong.
     #[error("authentication failed, invalid user ID or password")]
     Failed,
     /// The user has no password to log in with.
     #[error("authentication failed, password was given for no password user")]
     NoPassword,
-    /// The user may not.
+    /// The user lacks the required permission.
     #[error("permission denied")]
     Denied,
     /// The user does not have the role.
@@ -62,10 +63,10 @@ pub enum AuthError {
     /// The role does not have the permission.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
-    /// It would leave the cluster without root, or the range is none.
+    /// The change would leave the cluster without root, or the range is invalid.
     #[error("invalid auth management")]
     Management,
-    /// Nobody has to log in.
+    /// Authentication is disabled.
     #[error("authentication is not enabled")]
     NotEnabled,
     /// Users or roles were changed since the client logged in.
@@ -73,37 +74,38 @@ pub enum AuthError {
     OldRevision,
 }
 
-/// What a permission allows.
+/// The kind of access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
     /// Reading and watching.
     Read,
     /// Writing and deleting.
     Write,
-    /// Both.
+    /// Reading and writing.
     ReadWrite,
 }
 
-/// What a role allows, where.
+/// The access that a role grants to a key range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
-    /// What.
+    /// The kind of access.
     pub access: Access,
-    /// Where.
+    /// The keys that the permission covers.
     pub range: KeyRange,
 }
 
 /// A user.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The password's bcrypt hash; `None` for a user who can only come with a certificate.
+    /// The bcrypt hash of the password, or `None` if the user can authenticate only with a
+    /// certificate.
     pub password: Option<String>,
     /// Granted roles.
     pub roles: BTreeSet<String>,
 }
 
 impl std::fmt::Debug for User {
-    /// Without the hash: it is not for logs.
+    /// Omits the hash, which must not be logged.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("User").field("roles", &self.roles).finish_non_exhaustive()
     }
@@ -115,27 +117,28 @@ impl User {
     }
 }
 
-/// The SHA-256 of a token that a user got for a password.
+/// The SHA-256 hash of a token issued at login.
 pub type TokenHash = [u8; 32];
 
-/// All that is replicated about users. Only what serde sees stands in checkpoints and snapshots.
+/// The replicated authentication state. Only the serialized fields are stored in checkpoints and
+/// snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Auth {
-    /// Whether anybody has to be somebody.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Grows by one with each change.
+    /// The auth revision, incremented by each change.
     pub revision: u64,
-    /// By name.
+    /// The users, by name.
     pub users: BTreeMap<String, User>,
-    /// By name, the permissions in order of their keys.
+    /// The permissions of each role, sorted by key.
     pub roles: BTreeMap<String, Vec<Permission>>,
-    /// Who has which token. They end soon, and with the process.
+    /// The user of each token. Tokens are short-lived and do not survive a restart.
     #[serde(skip)]
     tokens: BTreeMap<TokenHash, String>,
 }
 
 impl Default for Auth {
-    /// Nobody, and not enabled.
+    /// Returns a state with no users and authentication disabled.
     fn default() -> Self {
         Self {
             enabled: false,
@@ -147,17 +150,17 @@ impl Default for Auth {
     }
 }
 
-/// First byte of an encoded [`Auth`]. Another number is another format.
+/// The format version, stored as the first byte of an encoded [`Auth`].
 const VERSION: u8 = 1;
 
 impl Auth {
-    /// As it stands in a checkpoint or snapshot.
+    /// Encodes the state for a checkpoint or snapshot.
     pub(crate) fn encode(&self) -> Option<Bytes> {
         let out = postcard::to_extend(self, vec![VERSION]).ok()?;
         Some(Bytes::from(out))
     }
 
-    /// What [`Self::encode`] gave.
+    /// Decodes the output of [`Self::encode`].
     pub(crate) fn decode(input: &[u8]) -> Option<Self> {
         let (version, rest) = input.split_first()?;
         if *version != VERSION {
@@ -169,7 +172,7 @@ impl Auth {
         }
     }
 
-    /// Makes a change; gives whether there was anything to change.
+    /// Applies a change and returns whether it modified anything.
     pub(crate) fn apply(&mut self, change: AuthChange) -> Result<bool, AuthError> {
         let changed = match change {
             AuthChange::Enable => return self.enable(),
@@ -209,7 +212,7 @@ impl Auth {
         Ok(true)
     }
 
-    /// The password was checked by whoever proposed it.
+    /// Registers a token. The proposer has already verified the password.
     fn login(&mut self, user: String, token: TokenHash) -> Result<(), AuthError> {
         if !self.enabled {
             return Err(AuthError::NotEnabled);
@@ -316,22 +319,22 @@ impl Auth {
         self.tokens.retain(|_, user| user != name);
     }
 
-    /// Whose token it is.
+    /// Returns the user that a token belongs to.
     pub(crate) fn token_user(&self, token: &TokenHash) -> Option<&str> {
         self.tokens.get(token).map(String::as_str)
     }
 
-    /// All tokens.
+    /// Returns the hashes of all tokens.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = &TokenHash> {
         self.tokens.keys()
     }
 
-    /// Ends a token on this member.
+    /// Invalidates a token on this member.
     pub(crate) fn forget_token(&mut self, token: &TokenHash) {
         self.tokens.remove(token);
     }
 
-    /// The bcrypt hash to check a user's password against, and the revision it is of.
+    /// Returns a user's bcrypt password hash and the current auth revision.
     pub(crate) fn password_hash(&self, user: &str) -> Result<(String, u64), AuthError> {
         if !self.enabled {
             return Err(AuthError::NotEnabled);

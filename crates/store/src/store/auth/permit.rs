@@ -1,11 +1,11 @@
-//! What a caller may do.
+//! Permission checks.
 
 use super::{Access, Auth, AuthError, User, ranges};
 use crate::store::lease::{Lease, Leases};
 use crate::store::types::{AuthChange, Caller, Command, KeyRange, LeaseId, Put, Txn, TxnOp};
 
 impl Auth {
-    /// Whether `caller` may have `command` applied. A command of the cluster's own has no caller.
+    /// Checks that `caller` may apply `command`. Internal commands of the cluster have no caller.
     pub(crate) fn permit(
         &self,
         caller: Option<&Caller>,
@@ -25,7 +25,7 @@ impl Auth {
                 Some(caller) if !caller.user.is_empty() => Ok(()),
                 _ => Err(AuthError::UserEmpty),
             },
-            // Leases that nobody revokes are ended by the cluster itself.
+            // A revocation without a caller is an expiry by the cluster itself.
             Command::LeaseRevoke { id } if caller.is_some() => {
                 self.permit_lease(caller, leases.get(*id))
             }
@@ -35,7 +35,7 @@ impl Auth {
         }
     }
 
-    /// Whether the caller may do what only root may.
+    /// Checks that the caller has the root role.
     pub(crate) fn permit_admin(&self, caller: Option<&Caller>) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());
@@ -45,7 +45,7 @@ impl Auth {
         if user.ok_or(AuthError::UserNotFound)?.is_root() { Ok(()) } else { Err(AuthError::Denied) }
     }
 
-    /// Whether the caller may read (or watch) a range.
+    /// Checks that the caller may read or watch a range.
     pub(crate) fn permit_read(
         &self,
         caller: Option<&Caller>,
@@ -84,7 +84,7 @@ impl Auth {
     ) -> Result<(), AuthError> {
         let range = KeyRange { key: put.key.clone(), ..KeyRange::default() };
         self.permit_range(caller, &range, Access::Write)?;
-        // Who may not end a lease may attach nothing to it either.
+        // Attaching a key to a lease requires permission to revoke that lease.
         self.permit_lease(caller, leases.get(put.lease))?;
         if put.prev_kv { self.permit_read(caller, &range) } else { Ok(()) }
     }
@@ -99,7 +99,7 @@ impl Auth {
         if prev_kv { self.permit_read(caller, range) } else { Ok(()) }
     }
 
-    /// Whether the caller may write all keys that are attached to a lease.
+    /// Checks that the caller may write all keys attached to a lease.
     fn permit_lease(
         &self,
         caller: Option<&Caller>,
@@ -123,8 +123,9 @@ impl Auth {
         })
     }
 
-    /// Whether the caller may renew a lease: who may write all its keys, and any user when it has
-    /// none (etcd `server/etcdserver/v3_server.go`, `checkLeaseRenew`).
+    /// Checks that the caller may renew a lease. This requires write access to all its keys, so any
+    /// user may renew a lease without keys (etcd `server/etcdserver/v3_server.go`,
+    /// `checkLeaseRenew`).
     pub(crate) fn permit_renewal(
         &self,
         caller: Option<&Caller>,
@@ -138,7 +139,7 @@ impl Auth {
         self.permit_lease(caller, leases.get(id))
     }
 
-    /// Whether the caller may see the keys that are attached to a lease.
+    /// Checks that the caller may read the keys attached to a lease.
     pub(crate) fn permit_lease_keys(
         &self,
         caller: Option<&Caller>,
@@ -149,7 +150,7 @@ impl Auth {
         leases.get(id).map_or(Ok(()), all)
     }
 
-    /// Whether the caller may do all that a transaction may do, whichever way it goes.
+    /// Checks that the caller may perform the comparisons and both branches of a transaction.
     pub(crate) fn permit_txn(
         &self,
         caller: Option<&Caller>,

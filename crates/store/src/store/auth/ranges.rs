@@ -1,20 +1,21 @@
-//! Ranges of keys that permissions are given for.
+//! The key ranges of permissions.
 
 use super::{Access, Permission};
 use crate::store::types::KeyRange;
 
-/// The end that stands for no end.
+/// The range end that means unbounded.
 const OPEN: &[u8] = &[0];
 
-/// Whether a permission can be given for it: a key, and an end that is after it.
+/// Returns whether a range is valid for a permission: its key is not empty, and its end, if any, is
+/// after the key.
 pub(super) fn is_valid(range: &KeyRange) -> bool {
     !range.key.is_empty() && (range.end.is_empty() || range.end == OPEN || range.key < range.end)
 }
 
-/// First key, and the first key after the range (`None`: there is none).
+/// Returns the first key of a range and its exclusive end, or `None` if unbounded.
 fn bounds(range: &KeyRange) -> (&[u8], Option<Vec<u8>>) {
     let end = if range.end.is_empty() {
-        // The key alone: up to the key that comes next.
+        // A single key: the range ends at its immediate successor.
         Some([&range.key[..], OPEN].concat())
     } else if range.end == OPEN {
         None
@@ -24,7 +25,7 @@ fn bounds(range: &KeyRange) -> (&[u8], Option<Vec<u8>>) {
     (&range.key, end)
 }
 
-/// Whether the permissions together allow `access` to all keys of `range`.
+/// Returns whether the permissions together allow `access` to all keys of `range`.
 pub(super) fn cover<'a>(
     permissions: impl Iterator<Item = &'a Permission>,
     access: Access,

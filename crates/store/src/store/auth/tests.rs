@@ -1,4 +1,4 @@
-//! Users, roles, ranges.
+//! Tests of users, roles and permission ranges.
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ fn role(name: &str, role: &str) -> AuthChange {
     AuthChange::UserGrant { name: name.to_owned(), role: role.to_owned() }
 }
 
-/// Root, and `u` with a role `r` that has the given permissions; enabled.
+/// Returns an enabled state with root and a user `u`, whose role `r` has the given permissions.
 fn enabled(permissions: &[(Access, &str, &str)]) -> Auth {
     let mut auth = Auth::default();
     let name = "r".to_owned();

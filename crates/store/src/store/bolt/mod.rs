@@ -1,8 +1,8 @@
-//! bbolt's database files: the format in which etcd keeps its data and saves its snapshots.
+//! bbolt database files, the format of etcd's data and snapshots.
 //!
-//! `page` is the layout, [`Writer`] makes a file in one pass, [`Database`] reads one. Knows nothing of
-//! what is in a bucket. A file that somebody else may have written is not believed: each page is looked
-//! at once, none beyond the file, and keys have to be in order.
+//! `page` defines the layout, [`Writer`] creates a file in one pass, and [`Database`] reads one.
+//! Bucket contents are opaque to this module. Input files are untrusted: each page is read only
+//! once, no page may lie beyond the end of the file, and keys must be sorted.
 
 mod page;
 mod read;
@@ -15,13 +15,13 @@ use std::io;
 pub use read::{Bucket, Database, looks_like_one};
 pub use write::Writer;
 
-/// Why a database cannot be read.
+/// A failure to read a database.
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
-    /// The operating system refused.
-    #[error("it cannot be read")]
+    /// An I/O error.
+    #[error("the file cannot be read")]
     Io(#[from] io::Error),
-    /// It is not what was written.
+    /// The database is corrupt.
     #[error("its database is damaged: {0}")]
     Damaged(String),
 }

@@ -1,56 +1,55 @@
-//! The layout of a page (bbolt `internal/common/page.go`, `meta.go`, `bucket.go`). Pure. All numbers
-//! are little-endian.
+//! The page layout (bbolt `internal/common/page.go`, `meta.go`, `bucket.go`). All integers are
+//! little-endian, and sizes below are in bytes.
 //!
-//! A page begins with its number (8), its kind (2), the number of its elements (2) and the number of
-//! pages that follow and belong to it (4). A leaf's elements are their flags (4), where the key is,
-//! counted from the element (4), the sizes of key and value (4 each); a branch's where the key is (4),
-//! its size (4) and the page below (8).
+//! A page starts with its ID (8), type (2), element count (2) and number of overflow pages (4). A
+//! leaf element has flags (4), the key offset relative to the element (4), and the key and value
+//! sizes (4 each). A branch element has the key offset (4), key size (4) and child page (8).
 
 use bytes::BufMut as _;
 
 use super::BoltError;
 
-/// The size of a page that is written; others are read too.
+/// The page size used for writing. Other sizes can be read.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// The number in each meta page.
+/// The magic number in each meta page.
 pub(super) const MAGIC: u32 = 0xED0C_DAED;
 /// The only version of the format.
 const VERSION: u32 = 2;
 
-/// Kinds of pages.
+/// Page types.
 pub(super) const BRANCH: u16 = 0x01;
 pub(super) const LEAF: u16 = 0x02;
 pub(super) const META: u16 = 0x04;
 pub(super) const FREE_LIST: u16 = 0x10;
 
-/// A leaf's element that is a bucket.
+/// The flag of a leaf element that is a bucket.
 pub(super) const BUCKET: u32 = 0x01;
 
-/// Before the elements.
+/// The size of the page header that precedes the elements.
 pub(super) const HEADER_BYTES: usize = 16;
-/// Of an element without its key and value.
+/// The size of an element, excluding its key and value.
 pub(super) const ELEMENT_BYTES: usize = 16;
-/// Of a bucket: its root and a number nobody here uses.
+/// The size of a bucket header: its root page and a sequence number that is unused here.
 pub(super) const BUCKET_BYTES: usize = 16;
-/// Of the meta page's content, and what of it the sum covers.
+/// The size of a meta page's content and, below, of the part that the checksum covers.
 pub(super) const META_BYTES: usize = 64;
 const SUMMED_BYTES: usize = 56;
 
-/// What a meta page says.
+/// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_size: u64,
     /// The page that holds the buckets.
     pub(super) root: u64,
     pub(super) free_list: u64,
-    /// The first page that is not there.
+    /// The ID of the first page past the end of the database.
     pub(super) end: u64,
-    /// The newer of the two meta pages has the larger one.
+    /// The transaction ID, which is larger in the newer of the two meta pages.
     pub(super) transaction: u64,
 }
 
 impl Meta {
-    /// As it stands behind the page's header.
+    /// Encodes the contents that follow the page header.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(META_BYTES);
         out.put_u32_le(MAGIC);
@@ -67,7 +66,7 @@ impl Meta {
         out
     }
 
-    /// What a page with its header holds; nothing when it is none, or damaged.
+    /// Decodes a page, including its header. Returns `None` if it is not a valid meta page.
     pub(super) fn decode(page: &[u8]) -> Option<Self> {
         let meta = page.get(HEADER_BYTES..HEADER_BYTES + META_BYTES)?;
         let page_size = u64::from(u32_at(meta, 8).ok()?);
@@ -89,14 +88,14 @@ impl Meta {
     }
 }
 
-/// FNV-1a, the sum of a meta page.
+/// Computes FNV-1a, the checksum of a meta page.
 fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// A page's first bytes.
+/// Encodes a page header.
 pub(super) fn header(id: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     let mut out = Vec::with_capacity(PAGE_BYTES);
     out.put_u64_le(id);
@@ -106,7 +105,7 @@ pub(super) fn header(id: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     out
 }
 
-/// A bucket whose pages begin at `root`, as a value in the root's leaf.
+/// Encodes a bucket with the root page `root`, as a value in a leaf of the root bucket.
 pub(super) fn bucket(root: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(BUCKET_BYTES);
     out.put_u64_le(root);
@@ -116,7 +115,7 @@ pub(super) fn bucket(root: u64) -> Vec<u8> {
 
 fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N], BoltError> {
     let found = bytes.get(at..).and_then(|rest| rest.first_chunk::<N>());
-    found.copied().ok_or_else(|| BoltError::damaged("a number goes beyond its page"))
+    found.copied().ok_or_else(|| BoltError::damaged("an integer field extends beyond its page"))
 }
 
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> Result<u16, BoltError> {

@@ -1,4 +1,4 @@
-//! Reading a database, whoever wrote it.
+//! Reads a database from an untrusted file.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -9,14 +9,15 @@ use super::page::{
     PAGE_BYTES, u16_at, u32_at, u64_at, usize_at,
 };
 
-/// No tree of pages is deeper.
+/// The maximum depth of a page tree.
 const DEPTH_MAX: usize = 32;
-/// Longest page with those that belong to it: etcd's requests are far below.
+/// The maximum size of a page including its overflow pages, far above etcd's request limit.
 const PAGE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Buckets have short names and there are few; a bucket that is in its parent's page is small.
+/// The maximum number of buckets. Real databases have few, with short names, and inline buckets are
+/// small.
 const BUCKETS_MAX: usize = 1000;
 
-/// Whether `file` begins as a database does.
+/// Returns whether `file` starts with the bbolt magic number.
 pub fn looks_like_one(file: &File) -> bool {
     let mut magic = [0; 4];
     let read = file.read_exact_at(&mut magic, HEADER_BYTES as u64);
@@ -26,7 +27,7 @@ pub fn looks_like_one(file: &File) -> bool {
 /// A bucket of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bucket {
-    /// Its name.
+    /// The name of the bucket.
     pub name: Vec<u8>,
     place: Place,
 }
@@ -34,38 +35,38 @@ pub struct Bucket {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Place {
     Page(u64),
-    /// In its parent's page.
+    /// An inline bucket, stored in its parent's page.
     Inside(Vec<u8>),
 }
 
-/// A database that is being read. Each page is looked at once: read each bucket once.
+/// A database opened for reading. The page budget allows each bucket to be read only once.
 #[derive(Debug)]
 pub struct Database<'f> {
     file: &'f File,
     bytes: u64,
     page_size: u64,
     root: u64,
-    /// How many there are, free ones too.
+    /// The number of pages, including free ones.
     pages: u64,
-    /// How many pages may still be looked at: a tree that bites its own tail ends.
+    /// The number of pages that may still be read, which ensures that a cyclic tree terminates.
     pages_left: u64,
 }
 
-/// What is done with a leaf's element: its flags, key and value.
+/// A callback that receives the flags, key and value of a leaf element.
 type Visit<'v, E> = dyn FnMut(u32, &[u8], &[u8]) -> Result<(), E> + 'v;
 
 impl<'f> Database<'f> {
-    /// Opens the database that the first `bytes` of `file` are.
+    /// Opens the database stored in the first `bytes` bytes of `file`.
     pub fn open(file: &'f File, bytes: u64) -> Result<Self, BoltError> {
         let first = meta(file, 0);
         let page_size = first.map_or(PAGE_BYTES as u64, |meta| meta.page_size);
         let second = meta(file, page_size);
         let newest = [first, second].into_iter().flatten().max_by_key(|meta| meta.transaction);
-        let meta = newest.ok_or_else(|| BoltError::damaged("neither meta page is right"))?;
+        let meta = newest.ok_or_else(|| BoltError::damaged("neither meta page is valid"))?;
         let pages = bytes / meta.page_size;
         if meta.end > pages {
             return Err(BoltError::Damaged(format!(
-                "it says that it has {} pages, and has {pages}: it is cut off",
+                "the file should have {} pages, but has {pages}: it is cut off",
                 meta.end
             )));
         }
@@ -73,17 +74,17 @@ impl<'f> Database<'f> {
         Ok(Self { file, bytes, page_size, root, pages: meta.end, pages_left: pages })
     }
 
-    /// The size of all its pages.
+    /// Returns the total size of all pages in bytes.
     pub fn bytes(&self) -> u64 {
         self.pages * self.page_size
     }
 
-    /// Its buckets.
+    /// Lists the buckets.
     pub fn buckets(&mut self) -> Result<Vec<Bucket>, BoltError> {
         let mut buckets = Vec::new();
         self.walk(self.root, 0, &mut None, &mut |flags, name, value| {
             if flags & BUCKET == 0 || buckets.len() >= BUCKETS_MAX {
-                return Err(BoltError::damaged("its root holds something else than buckets"));
+                return Err(BoltError::damaged("the root contains an entry that is not a bucket, or too many buckets"));
             }
             let place = match u64_at(value, 0)? {
                 0 => Place::Inside(value.get(BUCKET_BYTES..).unwrap_or_default().to_vec()),
@@ -95,7 +96,7 @@ impl<'f> Database<'f> {
         Ok(buckets)
     }
 
-    /// Gives each pair of a bucket, in order.
+    /// Calls `give` for each key-value pair of a bucket, in order.
     pub fn pairs<E: From<BoltError>>(
         &mut self,
         bucket: &Bucket,
@@ -105,7 +106,7 @@ impl<'f> Database<'f> {
             if flags & BUCKET == 0 {
                 give(key, value)
             } else {
-                Err(BoltError::damaged("there is a bucket in a bucket").into())
+                Err(BoltError::damaged("unexpected nested bucket").into())
             }
         };
         match &bucket.place {
@@ -122,7 +123,7 @@ impl<'f> Database<'f> {
         visit: &mut Visit<'_, E>,
     ) -> Result<(), E> {
         if depth > DEPTH_MAX {
-            return Err(BoltError::damaged("its pages lead nowhere").into());
+            return Err(BoltError::damaged("the page tree is too deep").into());
         }
         let page = self.page(id)?;
         match u16_at(&page, 8)? {
@@ -134,13 +135,13 @@ impl<'f> Database<'f> {
                 }
                 Ok(())
             }
-            _ => Err(BoltError::Damaged(format!("page {id} is of no known kind")).into()),
+            _ => Err(BoltError::Damaged(format!("page {id} has an unknown type")).into()),
         }
     }
 
-    /// A page with those that belong to it.
+    /// Reads a page and its overflow pages.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, BoltError> {
-        let lost = || BoltError::Damaged(format!("page {id} is not there"));
+        let lost = || BoltError::Damaged(format!("page {id} is missing or invalid"));
         let at = id.checked_mul(self.page_size).filter(|at| *at < self.bytes).ok_or_else(lost)?;
         let mut head = [0; HEADER_BYTES];
         self.file.read_exact_at(&mut head, at)?;
@@ -149,9 +150,9 @@ impl<'f> Database<'f> {
         if u64_at(&head, 0)? != id || bytes > PAGE_BYTES_MAX || bytes > self.bytes - at {
             return Err(lost());
         }
-        // All together cannot be more than the file has.
+        // The total number of pages read cannot exceed the number in the file.
         let left = self.pages_left.checked_sub(pages);
-        self.pages_left = left.ok_or_else(|| BoltError::damaged("its pages lead in circles"))?;
+        self.pages_left = left.ok_or_else(|| BoltError::damaged("the page tree contains a cycle"))?;
         let mut page = vec![0; usize::try_from(bytes).unwrap_or(0)];
         self.file.read_exact_at(&mut page, at)?;
         Ok(page)
@@ -164,8 +165,8 @@ fn meta(file: &File, at: u64) -> Option<Meta> {
     Meta::decode(&page)
 }
 
-/// Visits the elements of a leaf. Together they are no more than the leaf, and their keys are behind
-/// `last`.
+/// Visits the elements of a leaf, checking that together they fit in the leaf and that their keys
+/// sort after `last`.
 fn leaf<E: From<BoltError>>(
     page: &[u8],
     last: &mut Option<Vec<u8>>,
@@ -186,7 +187,7 @@ fn leaf<E: From<BoltError>>(
         let all = left.checked_sub(key_bytes.saturating_add(value_bytes));
         left = all.ok_or_else(|| damaged("the elements of a page overlap"))?;
         if last.as_deref().is_some_and(|last| last >= key) {
-            return Err(damaged("its keys are not in order"));
+            return Err(damaged("the keys are not in order"));
         }
         let last = last.get_or_insert_default();
         last.clear();

@@ -1,4 +1,4 @@
-//! Tests of the database's format: what is written is read, what is damaged is refused.
+//! Tests of the bbolt format: round trips and rejection of corrupt files.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -56,7 +56,7 @@ fn file_of(bytes: &[u8]) -> File {
 
 #[test]
 fn what_is_written_is_read() {
-    // None, one, a leaf, levels of branches, values larger than a page.
+    // Cover no keys, one key, one leaf, several branch levels, and values larger than a page.
     for (count, bytes) in [(0, 0), (1, 0), (20, 10), (60_000, 100), (7, 3 * PAGE_BYTES)] {
         let buckets = [("empty", Pairs::new()), ("key", numbered(count, bytes))];
         let file = write(&buckets);
@@ -85,7 +85,7 @@ fn one_right_meta_page_is_enough_and_none_is_refused() {
     assert!(read(&file_of(&bytes)).is_ok());
     bytes[PAGE_BYTES + 30] ^= 1;
     let refused = read(&file_of(&bytes)).unwrap_err().to_string();
-    assert!(refused.contains("neither meta page is right"), "{refused}");
+    assert!(refused.contains("neither meta page is valid"), "{refused}");
     assert!(read(&file_of(&[])).is_err());
 }
 
@@ -97,8 +97,8 @@ fn a_database_that_is_cut_off_is_refused() {
     }
 }
 
-/// Changes the bytes of a page of a small database whose pages are known: 3 is the leaf of `key`, or
-/// with many keys their first leaf.
+/// Patches a small database and returns the read error. Page 3 is the first leaf of the bucket
+/// `key`.
 fn changed(count: u32, at: usize, to: &[u8]) -> String {
     let mut bytes = content(&write(&[("key", numbered(count, 100))]));
     bytes[at..at + to.len()].copy_from_slice(to);
@@ -111,26 +111,26 @@ fn what_leads_nowhere_is_refused() {
     let refused = changed(10, leaf + 16 + 8, &u32::MAX.to_le_bytes());
     assert!(refused.contains("goes beyond its page"), "{refused}");
     let refused = changed(10, leaf + 12, &u32::MAX.to_le_bytes());
-    assert!(refused.contains("page 3 is not there"), "{refused}");
+    assert!(refused.contains("page 3 is missing"), "{refused}");
     let refused = changed(10, leaf + 8, &0x40_u16.to_le_bytes());
-    assert!(refused.contains("no known kind"), "{refused}");
-    // The second key like the first one.
+    assert!(refused.contains("unknown type"), "{refused}");
+    // Make the second key equal to the first.
     let refused = changed(10, leaf + 32 + 4, &(10 * 16_u32 - 16).to_le_bytes());
     assert!(refused.contains("not in order"), "{refused}");
-    // A branch that leads to itself.
+    // Make a branch point to itself.
     let mut bytes = content(&write(&[("key", numbered(2000, 100))]));
     let branch = bytes.chunks(PAGE_BYTES).position(|page| page[8..10] == [1, 0]).unwrap();
     let id = u64::try_from(branch).unwrap();
     let at = branch * PAGE_BYTES + 16 + 8;
     bytes[at..at + 8].copy_from_slice(&id.to_le_bytes());
     let refused = read(&file_of(&bytes)).unwrap_err().to_string();
-    assert!(refused.contains("its pages lead"), "{refused}");
+    assert!(refused.contains("the page tree"), "{refused}");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
-    /// Whatever is changed in it, reading ends, with an error or with what can be read.
+    /// Reading terminates without a panic, regardless of the corruption.
     #[test]
     fn damage_is_survived(
         count in 0..400_u32,
@@ -150,7 +150,7 @@ proptest! {
         drop(read(&file_of(&bytes)));
     }
 
-    /// Headers and elements changed at their very places.
+    /// Corrupts aligned fields of page headers and elements.
     #[test]
     fn wild_numbers_are_survived(
         changes in proptest::collection::vec((0..60_usize, 0..40_usize, any::<u32>()), 1..6),

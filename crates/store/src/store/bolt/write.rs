@@ -1,7 +1,7 @@
-//! Writing a database in one pass: buckets in the order of their names, in each the keys in theirs.
+//! Writes a database in one pass. Buckets must be added in name order, and their keys in key order.
 //!
-//! A tree is built from its leaves: of each level only the page that is being filled is in memory. What
-//! is known at the end only, the meta pages, is written to the file's begin at the end.
+//! Each tree is built from the leaves up, with only the current page of each level in memory. The
+//! meta pages are written last, at the start of the file.
 
 use std::io::{self, Seek, SeekFrom, Write};
 
@@ -20,7 +20,8 @@ const FREE_LIST_PAGE: u64 = 2;
 #[derive(Debug, Default)]
 struct Level {
     first_key: Option<Vec<u8>>,
-    /// Where each key is among `data`, its size, then flags and size of the value, or the page below.
+    /// The offset in `data` and size of each key, with the value's flags and size or the child
+    /// page.
     elements: Vec<Element>,
     data: Vec<u8>,
 }
@@ -43,7 +44,7 @@ impl Level {
         HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
     }
 
-    /// Whether one more element leaves it within a page.
+    /// Returns whether one more element fits in the page.
     fn has_room(&self, bytes: usize) -> bool {
         self.elements.is_empty()
             || self.elements.len() < usize::from(u16::MAX) - 1
@@ -57,7 +58,7 @@ impl Level {
         self.data.extend_from_slice(value);
     }
 
-    /// The page with as many more as it needs.
+    /// Encodes the page, with as many overflow pages as needed.
     fn encode(&self, id: u64) -> io::Result<Vec<u8>> {
         let pages = self.bytes().div_ceil(PAGE_BYTES);
         let is_branch =
@@ -90,10 +91,10 @@ impl Level {
 }
 
 fn number(size: usize) -> io::Result<u32> {
-    u32::try_from(size).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "it is too large"))
+    u32::try_from(size).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the data is too large for a database page"))
 }
 
-/// Pages in order, and where the next one goes.
+/// The sequential page output and the next page ID.
 #[derive(Debug)]
 struct Pages<W> {
     out: W,
@@ -156,7 +157,7 @@ impl Tree {
         self.write(pages, height, &full)
     }
 
-    /// Writes a page and notes it on the level above.
+    /// Writes a page and adds it to its parent level.
     fn write<W: Write>(
         &mut self,
         pages: &mut Pages<W>,
@@ -168,7 +169,7 @@ impl Tree {
         self.add(pages, height + 1, first, &[], Kind::Below(id))
     }
 
-    /// Writes what is left. Gives the root; nothing for an empty tree.
+    /// Writes the remaining pages and returns the root, or `None` for an empty tree.
     fn finish<W: Write>(mut self, pages: &mut Pages<W>) -> io::Result<Option<u64>> {
         let mut height = 0;
         while let Some(level) = self.levels.get_mut(height) {
@@ -183,7 +184,7 @@ impl Tree {
     }
 }
 
-/// Writes a database. [`Writer::finish`] makes it whole; nothing is synced.
+/// Writes a database. [`Writer::finish`] completes the file, but does not sync it.
 #[derive(Debug)]
 pub struct Writer<W: Write + Seek> {
     pages: Pages<W>,
@@ -194,25 +195,25 @@ pub struct Writer<W: Write + Seek> {
 }
 
 impl<W: Write + Seek> Writer<W> {
-    /// Begins a database in an empty file.
+    /// Starts a database in an empty file.
     pub fn new(mut out: W) -> io::Result<Self> {
         out.seek(SeekFrom::Start(FIRST_PAGE * PAGE_BYTES as u64))?;
         let pages = Pages { out, next: FIRST_PAGE };
         Ok(Self { pages, root: Tree::default(), open: None })
     }
 
-    /// Begins the next bucket, which stays empty when nothing is put into it.
+    /// Starts the next bucket, which may remain empty.
     pub fn bucket(&mut self, name: &str) -> io::Result<()> {
         self.close()?;
         self.open = Some((name.to_owned(), Tree::default()));
         Ok(())
     }
 
-    /// Puts a pair into the bucket that was begun last, behind all that are there.
+    /// Appends a pair to the current bucket. The key must sort after all previous keys.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         match &mut self.open {
             Some((_, tree)) => tree.put(&mut self.pages, key, value, 0),
-            None => Err(io::Error::new(io::ErrorKind::InvalidInput, "there is no bucket")),
+            None => Err(io::Error::new(io::ErrorKind::InvalidInput, "no bucket has been started")),
         }
     }
 
@@ -220,18 +221,18 @@ impl<W: Write + Seek> Writer<W> {
         let Some((name, tree)) = self.open.take() else { return Ok(()) };
         let value = match tree.finish(&mut self.pages)? {
             Some(root) => page::bucket(root),
-            // An empty leaf without a page of its own.
+            // An inline empty leaf.
             None => [page::bucket(0), page::header(0, LEAF, 0, 0)].concat(),
         };
         debug_assert!(value.len() >= BUCKET_BYTES);
         self.root.put(&mut self.pages, name.as_bytes(), &value, BUCKET)
     }
 
-    /// Ends the database.
+    /// Completes the database by writing the root and meta pages.
     pub fn finish(mut self) -> io::Result<W> {
         self.close()?;
         let Some(root) = std::mem::take(&mut self.root).finish(&mut self.pages)? else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "there is no bucket"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the database has no bucket"));
         };
         let Pages { mut out, next: end } = self.pages;
         out.seek(SeekFrom::Start(0))?;

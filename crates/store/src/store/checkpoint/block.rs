@@ -1,8 +1,8 @@
-//! A block: records that were written together, in the order of their keys, and the entry by which the
-//! index knows it. Pure.
+//! A block holds records that were written together, sorted by key. This module defines blocks and
+//! their index entries, and performs no I/O.
 //!
-//! A block is never changed. A record that is replaced or deleted is marked in the entry, so that what a
-//! compaction forgets costs some bytes and not the block.
+//! Blocks are immutable. A replaced or deleted record is marked dead in the index entry, so a
+//! compaction writes a few bytes instead of a whole block.
 
 use bytes::Bytes;
 
@@ -11,10 +11,10 @@ use super::{CheckpointError, damaged};
 use crate::store::codec::CodecError;
 use crate::store::codec::wire::{Reader, Writer};
 
-/// A block is closed when it has so many bytes: what a deletion has to read again.
+/// The size at which a block is closed. It bounds how much a deletion must read again.
 pub(super) const BLOCK_BYTES: usize = 32 * 1024;
 
-/// A block that is being made.
+/// A block under construction.
 pub(super) struct Builder {
     content: Writer,
     first: Vec<u8>,
@@ -24,7 +24,7 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    /// With its first record.
+    /// Creates a block with its first record.
     pub(super) fn new(key: &[u8], value: &[u8]) -> Self {
         let content = Writer::with_capacity(BLOCK_BYTES);
         let mut new =
@@ -33,7 +33,7 @@ impl Builder {
         new
     }
 
-    /// Adds a record whose key is after all others.
+    /// Adds a record, whose key must sort after all previous keys.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
         self.content.bytes(key);
         self.content.bytes(value);
@@ -47,7 +47,7 @@ impl Builder {
         self.content.written() >= BLOCK_BYTES
     }
 
-    /// The block that begins at `offset`: its first key, its entry, and its content.
+    /// Returns the first key, index entry and content of the block, to be stored at `offset`.
     pub(super) fn finish(self, offset: u64) -> (Vec<u8>, Entry, Bytes) {
         let content = self.content.finish();
         let entry = Entry {
@@ -63,26 +63,26 @@ impl Builder {
     }
 }
 
-/// What the index says of a block.
+/// The index entry of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Where it begins, and how long it is.
+    /// The offset of the block and, below, its length.
     pub(super) offset: u64,
     pub(super) len: u64,
-    /// Of its first key and its content.
+    /// The checksum of the first key and the content.
     checksum: u128,
-    /// How many records it has, with those that count no more.
+    /// The number of records, including dead ones.
     pub(super) records: u32,
-    /// Bytes of the keys and values of those that count.
+    /// The total size of the keys and values of live records.
     pub(super) live_bytes: u64,
-    /// Its greatest key.
+    /// The greatest key in the block.
     pub(super) last: Vec<u8>,
-    /// Numbers of the records that count no more, ascending.
+    /// The positions of the dead records, in ascending order.
     dead: Vec<u32>,
 }
 
 impl Entry {
-    /// Whether no record of the block counts.
+    /// Returns whether all records of the block are dead.
     pub(super) fn is_dead(&self) -> bool {
         self.dead.len() as u64 >= u64::from(self.records)
     }
@@ -91,7 +91,8 @@ impl Entry {
         self.dead.binary_search(&number).is_err()
     }
 
-    /// The record of this number and so many bytes counts no more. Gives whether it did.
+    /// Marks the record at position `number`, of size `bytes`, as dead. Returns whether it was
+    /// live.
     pub(super) fn kill(&mut self, number: u32, bytes: usize) -> bool {
         let Err(at) = self.dead.binary_search(&number) else { return false };
         self.dead.insert(at, number);
@@ -99,13 +100,12 @@ impl Entry {
         true
     }
 
-    /// Whether `content` is what was written.
+    /// Returns whether `content` matches the checksum.
     pub(super) fn is_whole(&self, first: &[u8], content: &[u8]) -> bool {
         self.checksum == checksum(first, content)
     }
 
-    /// All records of the block, key and value; neither is copied. An error when `content` is not what was
-    /// written.
+    /// Returns the key and value of every record without copying. Fails if `content` is corrupt.
     pub(super) fn read(
         &self,
         first: &[u8],
@@ -126,7 +126,7 @@ impl Entry {
         out.unsigned(self.records.into());
         out.unsigned(self.live_bytes);
         out.bytes(&self.last);
-        // As distances, which are small.
+        // Delta-encode the positions, which keeps the numbers small.
         let mut before = 0;
         for &number in &self.dead {
             out.unsigned((number - before).into());
@@ -152,7 +152,7 @@ impl Entry {
     }
 }
 
-/// The records of a block, key and value; neither is copied.
+/// Iterates over the keys and values of a block without copying.
 pub(super) fn records(content: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes), CodecError>> {
     let mut content = Reader::new(content);
     std::iter::from_fn(move || {

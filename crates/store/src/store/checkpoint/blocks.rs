@@ -1,19 +1,19 @@
-//! The file of blocks: written at its end only. Knows nothing of what is inside them.
+//! The append-only file of blocks. Block contents are opaque to this module.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// Its name in the checkpoint's directory.
+/// The name of the file in the checkpoint directory.
 pub(super) const BLOCKS: &str = "blocks";
 
-/// The file, open.
+/// The open block file.
 pub(super) struct Blocks(File);
 
 impl Blocks {
-    /// Opens or creates the file in `dir`, and cuts off what stands after `end`: it was written by a
-    /// transaction that was not done.
+    /// Opens or creates the file in `dir` and truncates it to `end`, discarding data from an
+    /// unfinished transaction.
     pub(super) fn open(dir: &Path, end: u64) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -29,12 +29,12 @@ impl Blocks {
         self.0.write_all_at(content, end)
     }
 
-    /// What was written so far survives a power cut.
+    /// Makes all previous writes durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }
 
-    /// `len` bytes at `offset`. An error when the file ends before.
+    /// Reads `len` bytes at `offset`. Fails if the file is too short.
     pub(super) fn read(&self, offset: u64, len: u64) -> io::Result<Vec<u8>> {
         let size = self.0.metadata()?.len();
         if offset.checked_add(len).is_none_or(|end| end > size) {

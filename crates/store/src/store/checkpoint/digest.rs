@@ -1,20 +1,20 @@
-//! The checksum of an entry, the sum over all, and the directory. Pure.
+//! Entry checksums and the directory record that summarizes the checkpoint. Performs no I/O.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::Mark;
 use crate::digest::Sha256;
 
-/// Bytes of a checksum.
+/// The size of a checksum in bytes.
 const CHECKSUM_BYTES: usize = 16;
 
-/// The checkpoint's format.
+/// The format version of the checkpoint.
 const FORMAT: u32 = 2;
 
-/// Bytes of a directory without what has no fixed size.
+/// The size of the fixed-length fields of an encoded directory.
 const FIXED_BYTES: usize = 76;
 
-/// First half of the SHA-256 over the key's length, key and value, as a number.
+/// Returns the first half of the SHA-256 of the key length, key and value, as an integer.
 pub(super) fn checksum(key: &[u8], value: &[u8]) -> u128 {
     let mut hash = Sha256::default();
     hash.update(&(key.len() as u64).to_le_bytes());
@@ -29,7 +29,7 @@ fn halves(bytes: &[u8; 32]) -> [u128; 2] {
     [rest.get_u128_le(), rest.get_u128_le()]
 }
 
-/// An entry's value with its checksum before it.
+/// Prepends the checksum to an entry's value.
 pub(super) fn seal(key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(CHECKSUM_BYTES + value.len());
     out.put_u128_le(checksum(key, value));
@@ -37,38 +37,38 @@ pub(super) fn seal(key: &[u8], value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Takes a sealed value apart without checking it.
+/// Splits a sealed value into checksum and value without verifying it.
 pub(super) fn split(mut sealed: &[u8]) -> Option<(u128, &[u8])> {
     (sealed.len() >= CHECKSUM_BYTES).then(|| (sealed.get_u128_le(), sealed))
 }
 
-/// Takes a sealed value apart; `None` when it is not what was sealed.
+/// Splits and verifies a sealed value. Returns `None` if the checksum does not match.
 pub(super) fn unseal<'a>(key: &[u8], sealed: &'a [u8]) -> Option<(u128, &'a [u8])> {
     split(sealed).filter(|(sum, value)| *sum == checksum(key, value))
 }
 
-/// What the checkpoint says of all that it holds. The sum does not depend on the order of entries, so a
-/// change costs as much as what changed.
+/// A summary of the checkpoint's contents. The sum is independent of entry order, so it can be
+/// updated incrementally.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Directory {
-    /// Entries of the index.
+    /// The number of index entries.
     pub(super) entries: u64,
-    /// Sum of their checksums, modulo 2^128.
+    /// The sum of the entry checksums, modulo 2^128.
     pub(super) sum: u128,
-    /// Records, in entries of their own and in blocks.
+    /// The number of records, both standalone and in blocks.
     pub(super) records: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the records' keys and values.
     pub(super) live_bytes: u64,
-    /// Where the next block begins.
+    /// The offset of the next block.
     pub(super) blocks_end: u64,
-    /// The greatest key that a block ever held: one after it is nowhere yet.
+    /// The greatest key ever stored in a block. Any greater key is new.
     pub(super) last: Vec<u8>,
     /// `None` while the state is incomplete.
     pub(super) mark: Option<Mark>,
 }
 
 impl Directory {
-    /// This one before anything was counted.
+    /// Returns a copy with all counters and the sum reset to zero.
     pub(super) fn uncounted(&self) -> Self {
         Self { entries: 0, sum: 0, records: 0, live_bytes: 0, ..self.clone() }
     }
@@ -78,14 +78,14 @@ impl Directory {
         self.sum = self.sum.wrapping_add(sum);
     }
 
-    /// `None` when the numbers cannot be right; so below.
+    /// Subtracts an entry. Like `remove_record`, returns `None` on underflow.
     pub(super) fn remove_entry(&mut self, sum: u128) -> Option<()> {
         self.entries = self.entries.checked_sub(1)?;
         self.sum = self.sum.wrapping_sub(sum);
         Some(())
     }
 
-    /// Takes in a record whose key and value have so many bytes.
+    /// Counts a record whose key and value total `bytes`.
     pub(super) fn add_record(&mut self, bytes: usize) {
         self.records += 1;
         self.live_bytes += bytes as u64;

@@ -1,4 +1,5 @@
-//! The checkpoint's directory: made durable, private, set aside, exchanged. Knows no backend.
+//! File system operations on the checkpoint directory: syncing, permissions, setting it aside and
+//! replacing it. Independent of the backend.
 
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
@@ -19,8 +20,8 @@ pub(super) struct Syncer {
 }
 
 impl Syncer {
-    /// Syncs the files in `dir`, those in directories below it that are new (the backend writes
-    /// such a file once), and the directories in which a file is new. New ones are made private.
+    /// Syncs all files in `dir`, new files in its subdirectories (the backend writes those only
+    /// once), and every directory that has a new file. New files are made private.
     pub(super) fn sync(&mut self, dir: &Path) -> io::Result<()> {
         self.sync_dir(dir, true)
     }
@@ -31,7 +32,7 @@ impl Syncer {
             let entry = entry?;
             let path = entry.path();
             let new = !self.seen.contains(&path);
-            // The backend removes files of its own in the meantime.
+            // The backend may remove its own files concurrently.
             let Some(kind) = gone_is_none(entry.file_type())? else { continue };
             if kind.is_dir() {
                 fs::set_permissions(&path, Permissions::from_mode(0o700))?;
@@ -60,7 +61,7 @@ fn gone_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Bytes of all files below `dir`.
+/// Returns the total size of all files below `dir`.
 pub(super) fn size(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
@@ -71,15 +72,15 @@ pub(super) fn size(dir: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// The directory's name with something after it.
+/// Returns the directory's path with `suffix` appended.
 pub(super) fn beside(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
-/// Gives the directory another name, with the date, for a person to look at. Only the newest one
-/// set aside is kept.
+/// Renames the directory with a timestamp, so that an operator can inspect it. Only the newest such
+/// directory is retained.
 pub(super) fn set_aside(dir: &Path, now: OffsetDateTime) -> io::Result<Option<PathBuf>> {
     if !dir.try_exists()? {
         return Ok(None);
@@ -102,12 +103,12 @@ pub(super) fn set_aside(dir: &Path, now: OffsetDateTime) -> io::Result<Option<Pa
     Ok(Some(aside))
 }
 
-/// Puts the directory `new` in the place of `dir`, which is removed.
+/// Replaces `dir` with the directory `new` and removes the old contents.
 pub(super) fn exchange(new: &Path, dir: &Path) -> io::Result<()> {
     match rustix::fs::renameat_with(CWD, new, CWD, dir, RenameFlags::EXCHANGE) {
         Ok(()) => {}
-        // Not all file systems can. A power cut in between costs the checkpoint, which can be
-        // built again.
+        // Not all file systems support the exchange. A power cut between these steps loses only the
+        // checkpoint, which can be rebuilt.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
             remove_dir_all(dir)?;
             fs::rename(new, dir)?;

@@ -1,9 +1,9 @@
-//! What a transaction changes: entries of the index, and blocks that are added. It reads what is there and
-//! changes nothing itself.
+//! Computes the index entries and new blocks that a transaction must write. This module only reads
+//! the current data.
 //!
-//! A record whose key is after all that a block ever held goes into a new block; versions do, since their keys
-//! are their revisions. Any other is an entry of its own. So a key is in one place at most, and
-//! blocks follow each other in the order of their keys.
+//! A record whose key is greater than every key ever stored in a block goes into a new block; this
+//! applies to versions, whose keys are their revisions. Any other record becomes a standalone index
+//! entry. A key is therefore stored in at most one place, and blocks are ordered by key.
 
 use std::collections::BTreeMap;
 
@@ -13,40 +13,41 @@ use super::block::{Builder, Entry};
 use super::digest::{Directory, seal, split, unseal};
 use super::{Change, CheckpointError, Mark, damaged};
 
-/// Key of the directory.
+/// The index key of the directory.
 pub(super) const DIRECTORY: &[u8] = b"d";
-/// First byte of the keys of blocks; their first record's follows.
+/// The prefix of a block's index key, which is followed by the key of its first record.
 pub(super) const BLOCK: u8 = b'b';
-/// First byte of the keys of records that are entries of their own.
+/// The prefix of a standalone record's index key.
 pub(super) const RECORD: u8 = b'r';
 
-/// An entry of the index, key and sealed value.
+/// An index entry: its key and sealed value.
 pub(super) type Pair = (Vec<u8>, Vec<u8>);
 
-/// The index and the blocks as they stand.
+/// Read access to the current index and blocks.
 pub(super) trait Present {
-    /// The entry of this key.
+    /// Returns the entry for `key`.
     fn entry(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CheckpointError>;
 
-    /// The last entry whose key is `key` or before.
+    /// Returns the last entry whose key is at most `key`.
     fn entry_before(&self, key: &[u8]) -> Result<Option<Pair>, CheckpointError>;
 
-    /// Bytes of the blocks.
+    /// Reads bytes from the block file.
     fn content(&self, offset: u64, len: u64) -> Result<Bytes, CheckpointError>;
 }
 
-/// What is to be written, the blocks before the entries.
+/// The writes of one transaction. The blocks must be written before the entries.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Added where the blocks ended.
+    /// The bytes to append to the block file.
     pub(super) content: Vec<u8>,
-    /// Entries written and removed, the directory among them.
+    /// The index entries to write or remove, including the directory.
     pub(super) entries: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// The directory with them.
+    /// The directory after these changes.
     pub(super) directory: Directory,
 }
 
-/// Changes of records (of several to a key the last counts) as changes of entries and blocks.
+/// Translates record changes into changes to entries and blocks. If a key is changed more than
+/// once, the last change wins.
 pub(super) fn edit(
     present: &dyn Present,
     directory: &Directory,
@@ -71,26 +72,26 @@ pub(super) fn prefixed(first: u8, key: &[u8]) -> Vec<u8> {
 struct Edit<'a> {
     present: &'a dyn Present,
     done: Changes,
-    /// The block that is being made.
+    /// The block under construction.
     builder: Option<Builder>,
-    /// The block in which the last key was looked for.
+    /// The block that was searched for the previous key.
     opened: Option<Opened>,
 }
 
-/// A block whose records are replaced or deleted.
+/// An existing block whose records are being replaced or deleted.
 struct Opened {
-    /// Of the index.
+    /// The index key of the block.
     key: Vec<u8>,
-    /// Its checksum as it stands there.
+    /// The checksum of the block's current index entry.
     sum: u128,
     entry: Entry,
-    /// Number and size of its records.
+    /// The position and size of each record, by key.
     numbers: BTreeMap<Bytes, (u32, usize)>,
     is_changed: bool,
 }
 
 impl Edit<'_> {
-    /// Keys come in order.
+    /// Applies one change. Must be called in key order.
     fn change(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), CheckpointError> {
         if key > self.done.directory.last.as_slice() {
             if let Some(value) = value {
@@ -115,7 +116,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Adds a record that is nowhere yet, to the block that is being made.
+    /// Adds a new record to the block under construction.
     fn append(&mut self, key: &[u8], value: &[u8]) {
         match &mut self.builder {
             Some(builder) => builder.push(key, value),
@@ -138,7 +139,7 @@ impl Edit<'_> {
         self.write(prefixed(BLOCK, &first), &entry.encode());
     }
 
-    /// Writes an entry that is not there, or that was forgotten.
+    /// Writes an entry that is new or was already subtracted from the directory.
     fn write(&mut self, key: Vec<u8>, value: &[u8]) {
         let sealed = seal(&key, value);
         let (sum, _) = split(&sealed).unwrap_or_default();
@@ -146,17 +147,17 @@ impl Edit<'_> {
         self.done.entries.push((key, Some(sealed)));
     }
 
-    /// Takes the record that is an entry of its own out of the numbers.
+    /// Subtracts a standalone record from the directory's counters.
     fn forget(&mut self, key: &[u8], old: &[u8]) -> Result<(), CheckpointError> {
         let (sum, value) = split(old).ok_or_else(|| damaged("an entry is too short"))?;
         let directory = &mut self.done.directory;
         directory
             .remove_entry(sum)
             .and_then(|()| directory.remove_record(key.len() + value.len()))
-            .ok_or_else(|| damaged("it holds more than it counted"))
+            .ok_or_else(|| damaged("the index holds more data than the directory counts"))
     }
 
-    /// Marks the record as dead if a block has it.
+    /// Marks the record as dead if it is stored in a block.
     fn kill(&mut self, key: &[u8]) -> Result<(), CheckpointError> {
         let is_here = |opened: &Opened| *key <= *opened.entry.last;
         if !self.opened.as_ref().is_some_and(is_here) {
@@ -170,10 +171,10 @@ impl Edit<'_> {
         }
         opened.is_changed = true;
         let removed = self.done.directory.remove_record(bytes);
-        removed.ok_or_else(|| damaged("it holds more records than it counted"))
+        removed.ok_or_else(|| damaged("the index holds more records than the directory counts"))
     }
 
-    /// The block among whose keys `key` is.
+    /// Opens the block whose key range contains `key`.
     fn open(&self, key: &[u8]) -> Result<Option<Opened>, CheckpointError> {
         let Some((found, sealed)) = self.present.entry_before(&prefixed(BLOCK, key))? else {
             return Ok(None);
@@ -192,13 +193,13 @@ impl Edit<'_> {
         Ok(Some(Opened { key: found, sum, entry, numbers, is_changed: false }))
     }
 
-    /// Writes what became of the block that was opened.
+    /// Writes or removes the index entry of the open block, if it changed.
     fn close(&mut self) -> Result<(), CheckpointError> {
         let Some(Opened { key, sum, entry, is_changed: true, .. }) = self.opened.take() else {
             return Ok(());
         };
         let removed = self.done.directory.remove_entry(sum);
-        removed.ok_or_else(|| damaged("it holds more entries than it counted"))?;
+        removed.ok_or_else(|| damaged("the index holds more entries than the directory counts"))?;
         if entry.is_dead() {
             self.done.entries.push((key, None));
         } else {
@@ -216,7 +217,7 @@ impl Edit<'_> {
     }
 }
 
-/// The entry of a block and its checksum.
+/// Verifies and decodes a block's index entry. Returns its checksum and the entry.
 pub(super) fn read_entry(key: &[u8], sealed: &[u8]) -> Result<(u128, Entry), CheckpointError> {
     let (sum, value) =
         unseal(key, sealed).ok_or_else(|| damaged("an entry's checksum is wrong"))?;
@@ -265,13 +266,13 @@ mod tests {
             for (key, value) in done.entries {
                 match value {
                     Some(value) => drop(self.index.insert(key, value)),
-                    None => assert!(self.index.remove(&key).is_some(), "removed and not there"),
+                    None => assert!(self.index.remove(&key).is_some(), "removed an entry that does not exist"),
                 }
             }
             self.directory = done.directory;
         }
 
-        /// All records; what the directory says must be true.
+        /// Returns all records and asserts that the directory matches them.
         fn state(&self) -> State {
             let mut state = State::new();
             let mut counted = self.directory.uncounted();
@@ -295,12 +296,12 @@ mod tests {
                     let live: Vec<_> = all.map(|(_, record)| record.unwrap()).collect();
                     let bytes = live.iter().map(|(key, value)| (key.len() + value.len()) as u64);
                     assert_eq!(bytes.sum::<u64>(), entry.live_bytes);
-                    assert!(!live.is_empty(), "a block that is dead goes");
+                    assert!(!live.is_empty(), "a dead block is removed");
                     live
                 };
                 for (key, value) in found {
                     counted.add_record(key.len() + value.len());
-                    assert_eq!(state.insert(key.to_vec(), value), None, "it is there once");
+                    assert_eq!(state.insert(key.to_vec(), value), None, "each key is stored once");
                 }
             }
             assert_eq!(counted, self.directory);
@@ -308,7 +309,8 @@ mod tests {
         }
     }
 
-    /// Versions are added at the end and deleted anywhere, other records come and go.
+    /// Generates changes in which versions are appended and deleted anywhere, and other records are
+    /// added and removed.
     fn change() -> impl Strategy<Value = (Option<u8>, Option<usize>)> {
         (proptest::option::weighted(0.5, 0u8..30), proptest::option::weighted(0.7, 0usize..20_000))
     }

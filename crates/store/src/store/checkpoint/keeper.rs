@@ -1,4 +1,5 @@
-//! Keeps a backend and its directory: opens, commits, rewrites, and sets aside what fails.
+//! Manages a backend and its directory: opens, commits and rewrites it, and sets it aside on
+//! failure.
 
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,29 +17,30 @@ pub(super) type Opener = fn(&Path) -> Result<Box<dyn Backend>, CheckpointError>;
 
 /// Below this size on disk a rewrite is not worth it.
 const REWRITE_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// Bytes of records copied in one transaction of a rewrite. sled keeps what a transaction replaced until its end.
+/// The number of record bytes copied per transaction during a rewrite. sled retains replaced data
+/// until the transaction ends.
 const COPY_BYTES: usize = 1024 * 1024;
 
-/// How a rewrite ended that left a checkpoint of use.
+/// The outcome of a rewrite that left a usable checkpoint.
 enum Rewrite {
     Done,
-    /// It was not possible, and what was there is as good as before.
+    /// The rewrite failed, and the existing checkpoint is unchanged.
     Kept(CheckpointError),
 }
 
 pub(super) struct Keeper {
     dir: PathBuf,
     open: Opener,
-    /// `None` when nothing of use was found and after a failure, until a reset.
+    /// `None` until the next reset if no usable checkpoint was found or the backend failed.
     ///
-    /// A backend that failed is never dropped: what it would do then is unknown.
+    /// A failed backend is never dropped, because its behaviour on drop is unknown.
     backend: Option<ManuallyDrop<Box<dyn Backend>>>,
     syncer: Syncer,
-    /// Size on disk after the last rewrite or reset.
+    /// The size on disk at which the next rewrite is considered, set after each rewrite or reset.
     rewrite_at_bytes: u64,
 }
 
-/// Runs what may panic.
+/// Runs a closure and converts a panic into an error.
 fn guarded<T>(what: impl FnOnce() -> Result<T, CheckpointError>) -> Result<T, CheckpointError> {
     catch_unwind(AssertUnwindSafe(what)).unwrap_or_else(|panic| {
         let text = panic
@@ -51,8 +53,8 @@ fn guarded<T>(what: impl FnOnce() -> Result<T, CheckpointError>) -> Result<T, Ch
 }
 
 impl Keeper {
-    /// Opens what is in `dir` and hands out its records. Fails only when the directory cannot be
-    /// prepared; what is of no use is set aside.
+    /// Opens the checkpoint in `dir` and passes its records to `each`. An unusable checkpoint is
+    /// set aside; this fails only if the directory cannot be prepared.
     pub(super) fn open(
         dir: &Path,
         open: Opener,
@@ -76,10 +78,10 @@ impl Keeper {
         match loaded {
             Ok(Some(mark)) => Ok((keeper, Loaded::State(mark))),
             Ok(None) => {
-                // Changes to a state that is not here would pass for all of it: only a reset may
-                // follow.
+                // Incremental changes on top of a missing state would look like a full state, so
+                // only a reset may follow.
                 keeper.close()?;
-                let reason = existed.then(|| "it was not complete".to_owned());
+                let reason = existed.then(|| "the checkpoint is incomplete".to_owned());
                 Ok((keeper, Loaded::Nothing { reason }))
             }
             Err(error) => {
@@ -89,7 +91,8 @@ impl Keeper {
         }
     }
 
-    /// Makes a batch durable. After an error the checkpoint is set aside, and only a reset helps.
+    /// Persists a batch. After an error the checkpoint is set aside, and the next batch must be a
+    /// reset.
     pub(super) fn commit(&mut self, batch: &Batch) -> Result<(), CheckpointError> {
         let result = self.try_commit(batch);
         if let Err(error) = &result
@@ -107,7 +110,7 @@ impl Keeper {
         let backend = self.backend.as_mut().ok_or(CheckpointError::NeedsReset)?;
         guarded(|| backend.commit(&batch.changes, batch.mark.as_ref()))?;
         if batch.mark.is_none() {
-            // It counts for nothing before one that has a mark.
+            // The batch has no effect until a later one carries a mark.
             return Ok(());
         }
         guarded(|| backend.flush())?;
@@ -115,12 +118,12 @@ impl Keeper {
         if self.is_half_dead()?
             && let Rewrite::Kept(error) = self.rewrite()?
         {
-            tracing::warn!(%error, "the checkpoint cannot be rewritten; it is kept as it is");
+            tracing::warn!(%error, "cannot rewrite the checkpoint; keeping it unchanged");
         }
         Ok(())
     }
 
-    /// Begins with an empty directory.
+    /// Starts over with an empty directory.
     fn reset(&mut self) -> Result<(), CheckpointError> {
         self.close()?;
         remove_dir_all(&self.dir)?;
@@ -142,9 +145,9 @@ impl Keeper {
         }
     }
 
-    /// Forgets what was read when the records were handed out: sled bounds its cache only loosely, and keeps up
-    /// to 16,384 pages of which each was read once (sled 0.34 `lru.rs`: 256 shards, each of which looks at its
-    /// size after 64 reads).
+    /// Drops the pages cached while loading. sled bounds its cache only loosely and retains up to
+    /// 16,384 pages that were each read once (sled 0.34 `lru.rs`: 256 shards, each of which checks
+    /// its size after 64 reads).
     pub(super) fn forget_reads(&mut self) {
         if self.backend.is_none() {
             return;
@@ -154,7 +157,7 @@ impl Keeper {
         }
     }
 
-    /// Opens the backend afresh, without anything in memory of what it was used for before.
+    /// Reopens the backend, discarding all its in-memory state.
     fn reopen(&mut self) -> Result<(), CheckpointError> {
         self.close()?;
         let (dir, open) = (&self.dir, self.open);
@@ -163,20 +166,21 @@ impl Keeper {
     }
 
     fn give_up(&mut self, error: &CheckpointError) {
-        // Not dropped, see there.
+        // The backend is leaked on purpose; see the field's documentation.
         self.backend = None;
         match disk::set_aside(&self.dir, OffsetDateTime::now_utc()) {
             Ok(aside) => tracing::warn!(
                 %error, aside = %aside.unwrap_or_default().display(),
-                "checkpoint set aside; the state is built again from the snapshot and the log"
+                "checkpoint set aside; the state will be rebuilt from the snapshot and \
+                     the log"
             ),
             Err(failed) => {
-                tracing::warn!(%error, %failed, "the checkpoint cannot even be set aside");
+                tracing::warn!(%error, %failed, "cannot set the failed checkpoint aside");
             }
         }
     }
 
-    /// How large it is.
+    /// Returns the size of the checkpoint.
     pub(super) fn size(&self) -> Result<Size, CheckpointError> {
         let (records, live_bytes) = self.backend.as_ref().map_or((0, 0), |one| one.live());
         let disk_bytes = if self.dir.try_exists()? { disk::size(&self.dir)? } else { 0 };
@@ -188,8 +192,8 @@ impl Keeper {
         Ok(disk_bytes >= self.rewrite_at_bytes && live_bytes.saturating_mul(2) < disk_bytes)
     }
 
-    /// Copies what is live into a fresh directory, which then takes the place of this one. On an
-    /// error it may have been kept as it was, or set aside.
+    /// Copies the live records into a new directory that replaces the current one. On error, the
+    /// checkpoint is either unchanged or set aside.
     pub(super) fn defragment(&mut self) -> Result<(), CheckpointError> {
         match self.rewrite() {
             Ok(Rewrite::Done) => Ok(()),
@@ -210,7 +214,7 @@ impl Keeper {
             Err(error @ (CheckpointError::NeedsReset | CheckpointError::Damaged(_))) => {
                 return Err(error);
             }
-            // A full disk, most likely: what is there is as good as before.
+            // Most likely a full disk. The existing checkpoint is still valid.
             Err(error) => {
                 remove_dir_all(&new)?;
                 self.postpone_rewrite()?;
@@ -239,7 +243,8 @@ impl Keeper {
         Ok(Syncer::default().sync(new)?)
     }
 
-    /// A backend that needs much room for little is not rewritten over and over.
+    /// Raises the rewrite threshold, so that a backend with high space overhead is not rewritten
+    /// repeatedly.
     fn postpone_rewrite(&mut self) -> Result<(), CheckpointError> {
         let Size { disk_bytes, .. } = self.size()?;
         self.rewrite_at_bytes = REWRITE_BYTES_MIN.max(disk_bytes.saturating_mul(2));
@@ -250,7 +255,7 @@ impl Keeper {
 impl Drop for Keeper {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::warn!(%error, "checkpoint: closed after an error");
+            tracing::warn!(%error, "failed to close the checkpoint");
         }
     }
 }

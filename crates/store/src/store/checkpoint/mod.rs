@@ -1,18 +1,19 @@
-//! The checkpoint: the applied state on disk, so that a restart need not read the last snapshot and
-//! the whole log after it.
+//! The checkpoint stores the applied state on disk, so that a restart need not read the last
+//! snapshot and the whole log after it.
 //!
-//! It is **never the only copy of anything**. Whatever is wrong with it (an error, a panic of the
-//! backend, a checksum, a count) it is set aside under another name, and the state is built again
-//! from the snapshot file and the log. So a backend may be used here that would not do for a log.
+//! It is **never the only copy of any data**. On any problem (an error, a backend panic, a wrong
+//! checksum or count) it is renamed, and the state is rebuilt from the snapshot file and the log.
+//! The backend therefore need not be reliable enough for a log.
 //!
-//! Records are a key and a value, both opaque. Most are in blocks, a file that is written at its end; an index
-//! knows these, and holds the other records. Each entry of the index and each block has a checksum; the
-//! directory counts entries and records and holds the sum of the checksums, so that one that is missing or old
-//! shows when the checkpoint is loaded. A batch of changes and the log index it leads up to are one transaction.
+//! A record is an opaque key and value. Most records are stored in blocks in an append-only file;
+//! an index locates the blocks and holds the remaining records. Every index entry and block has a
+//! checksum. The directory record counts entries and records and holds the sum of the checksums, so
+//! a missing or stale entry is detected on load. A batch of changes and its log index are written
+//! in one transaction.
 //!
-//! [`Checkpointer`] owns a thread; nothing here runs on the path of a request. Only `tree` knows what
-//! the index is, sled. Reading order: `digest`, `block`, `blocks`, `edit` (what a batch changes), `tree`,
-//! `disk`, `keeper`, `thread`.
+//! [`Checkpointer`] owns a thread, so nothing here runs on the request path. Only `tree` knows that
+//! the index is sled. Suggested reading order: `digest`, `block`, `blocks`, `edit` (the changes
+//! made by a batch), `tree`, `disk`, `keeper`, `thread`.
 
 mod block;
 mod blocks;
@@ -29,75 +30,76 @@ use bytes::Bytes;
 
 pub use thread::{Batches, Checkpointer, Done};
 
-/// Up to where of the log a checkpoint reaches.
+/// The log position that a checkpoint covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// Index of the last applied entry.
     pub index: u64,
-    /// Its term.
+    /// The term of the last applied entry.
     pub term: u64,
-    /// What the state machine wants to find beside it, opaque here.
+    /// Opaque metadata that the state machine stores with the mark.
     pub beside: Bytes,
 }
 
 /// A record that is written (`Some`) or deleted (`None`), by its key.
 pub type Change = (Vec<u8>, Option<Bytes>);
 
-/// Changes of the state.
+/// A batch of changes to the state.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Begin with an empty checkpoint: the first batch of a whole state.
+    /// Whether to clear the checkpoint first. Set on the first batch of a full state.
     pub reset: bool,
-    /// Of several to a key the last counts.
+    /// The changes. If a key is changed more than once, the last change wins.
     pub changes: Vec<Change>,
-    /// Up to where the state is complete with this batch. `None`: more batches follow, and the
-    /// checkpoint is of no use before one that has a mark.
+    /// The log position at which this batch completes the state. `None` means that more batches
+    /// follow; the checkpoint is unusable until one carries a mark.
     pub mark: Option<Mark>,
 }
 
-/// What was found at start.
+/// The result of loading the checkpoint at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {
-    /// All records were handed out, and they are the state at this mark.
+    /// All records were delivered, and they form the state at this mark.
     State(Mark),
-    /// Nothing of use: build the state from the last snapshot and the log, and **discard what was
-    /// handed out**. The next batch must be a reset.
+    /// There is no usable checkpoint. Build the state from the last snapshot and the log, and
+    /// **discard any delivered records**. The next batch must be a reset.
     Nothing {
-        /// Why, when there was something.
+        /// The reason, if a checkpoint existed but was unusable.
         reason: Option<String>,
     },
 }
 
-/// How large it is.
+/// The size of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Bytes of keys and values held.
+    /// The total size of the stored keys and values.
     pub live_bytes: u64,
-    /// Bytes of the files.
+    /// The total size of the files.
     pub disk_bytes: u64,
     /// Number of records.
     pub records: u64,
 }
 
-/// Why a checkpoint could not be written or read. It was set aside; the member goes on.
+/// A failure to read or write the checkpoint. The checkpoint is set aside, and the member keeps
+/// running.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    /// It is not what was written.
+    /// The checkpoint is corrupt.
     #[error("the checkpoint is damaged: {0}")]
     Damaged(String),
     /// The backend failed.
     #[error("the checkpoint's backend failed: {0}")]
     Backend(String),
-    /// The operating system refused.
+    /// An I/O error.
     #[error("cannot write the checkpoint: {0}")]
     Io(String),
-    /// An earlier failure made it useless: the next batch must be a reset.
-    #[error("the checkpoint must be written anew, as a whole")]
+    /// An earlier failure made the checkpoint unusable, so the next batch must be a reset.
+    #[error("the checkpoint must be rewritten from the full state")]
     NeedsReset,
-    /// It was closed.
+    /// The checkpoint was closed.
     #[error("the checkpoint is closed")]
     Closed,
-    /// Whoever gives the batches could not go on: what was written of them is not a whole state.
+    /// The source of the batches failed, so the written data is not a full state.
     #[error("the checkpoint is incomplete: {0}")]
     Interrupted(String),
 }
@@ -112,18 +114,18 @@ impl From<std::io::Error> for CheckpointError {
     }
 }
 
-/// A backend, open. All of it may fail, and may panic; its user copes.
+/// An open storage backend. Any method may fail or panic; the caller handles both.
 trait Backend: Send {
-    /// Hands out all records. `None` when it holds no complete state.
+    /// Passes all records to `each`. Returns `None` if the backend holds no complete state.
     fn load(&mut self, each: &mut dyn FnMut(&[u8], Bytes))
     -> Result<Option<Mark>, CheckpointError>;
 
-    /// Makes the changes and the mark one transaction. Not durable before [`Backend::flush`].
+    /// Writes the changes and the mark in one transaction. Not durable before [`Backend::flush`].
     fn commit(&mut self, changes: &[Change], mark: Option<&Mark>) -> Result<(), CheckpointError>;
 
-    /// Hands what was committed to the operating system; the caller syncs the files.
+    /// Writes committed data to the operating system. The caller syncs the files.
     fn flush(&mut self) -> Result<(), CheckpointError>;
 
-    /// Number of records and bytes of keys and values.
+    /// Returns the number of records and the total size of their keys and values.
     fn live(&self) -> (u64, u64);
 }

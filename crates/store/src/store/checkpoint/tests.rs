@@ -1,4 +1,4 @@
-//! Tests of the checkpoint: what is loaded is exactly a state that was committed, or nothing.
+//! Tests that loading a checkpoint yields either exactly a committed state or nothing.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -44,7 +44,7 @@ fn mark(index: u64) -> Mark {
     Mark { index, term: 3, beside: Bytes::from(format!("members at {index}")) }
 }
 
-/// The changes that lead to state `index`, and the state.
+/// Advances `state` to step `index` and returns the batch of changes.
 fn step(index: u64, state: &mut State) -> Batch {
     let changes: Vec<Change> = (0..20)
         .map(|at| {
@@ -64,7 +64,7 @@ fn step(index: u64, state: &mut State) -> Batch {
     Batch { reset: index == 1, changes, mark: Some(mark(index)) }
 }
 
-/// A checkpoint of so many steps, closed; and all states it had.
+/// Writes and closes a checkpoint with `steps` steps, and returns all its intermediate states.
 fn written(dir: &Path, steps: u64) -> Vec<State> {
     let (checkpointer, loaded, _) = open(dir);
     assert_eq!(loaded, Loaded::Nothing { reason: None });
@@ -89,7 +89,8 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Opens and checks that it holds one of `states` at its mark, or nothing. Gives whether it did.
+/// Opens the checkpoint and asserts that it holds the state for its mark, or nothing. Returns
+/// whether it held a state.
 fn check(dir: &Path, states: &[State]) -> bool {
     let (_checkpointer, loaded, state) = open(dir);
     match loaded {
@@ -200,7 +201,7 @@ fn changes_in_parts_count_only_when_complete() {
     drop(checkpointer);
     let (_checkpointer, loaded, found) = open(&dir);
     assert_eq!((loaded, found), (Loaded::State(mark(4)), state));
-    // Never half of it.
+    // A partial batch is never visible.
     check(&dir.with_file_name("killed"), &states);
 }
 
@@ -317,7 +318,8 @@ fn a_rewrite_keeps_the_state_and_gives_back_the_rest() {
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
 }
 
-/// A backend that does what its directory's name says.
+/// A backend that panics on a non-empty commit, and on load and drop if its directory has a file
+/// named `panic`.
 struct Faulty(PathBuf);
 
 impl Backend for Faulty {
@@ -369,7 +371,7 @@ fn a_backend_that_panics_costs_the_checkpoint_only() {
     let change = vec![(b"key".to_vec(), None)];
     let failed = commit(&checkpointer, Batch { changes: change, ..empty.clone() }).unwrap_err();
     assert!(failed.to_string().contains("it panicked: on commit"), "{failed}");
-    assert_eq!(names(home.path()).len(), 1, "one is kept for a person to look at");
+    assert_eq!(names(home.path()).len(), 1, "one damaged directory is kept for inspection");
     assert_eq!(commit(&checkpointer, empty).unwrap_err(), CheckpointError::NeedsReset);
 }
 
@@ -381,7 +383,7 @@ fn what_a_batch_replaced_is_freed_without_another() {
         crossbeam_epoch::pin().defer(move || freed.fetch_add(1, Ordering::Relaxed));
     }
     let begun = Instant::now();
-    // Another test may be in the middle of something.
+    // Another test may be holding an epoch guard.
     while freed.load(Ordering::Relaxed) < 10_000 {
         assert!(begun.elapsed() < Duration::from_secs(60), "{freed:?} were freed");
         tree::free_replaced();

@@ -1,4 +1,4 @@
-//! The checkpoint's own thread.
+//! The background thread of the checkpoint.
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -15,17 +15,17 @@ use super::{Batch, CheckpointError, Loaded, Size};
 /// Called on the checkpoint's thread when the request is done.
 pub type Done<T = ()> = Box<dyn FnOnce(Result<T, CheckpointError>) + Send>;
 
-/// What is written one after the other. An error ends it: what was written is incomplete.
+/// A sequence of batches to write. An error ends it and leaves the checkpoint incomplete.
 pub type Batches = Box<dyn Iterator<Item = Result<Batch, CheckpointError>> + Send>;
 
-/// How long closing may take. sled may wait for ever when its disk is full, and what it has not
-/// written is in the log: nothing is lost when the process ends without it.
+/// The timeout for closing. sled can hang when its disk is full. Its unwritten data is in the log,
+/// so exiting without it loses nothing.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 
-/// How often it is looked whether the thread has ended.
+/// The interval between checks for whether the thread has exited.
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
-/// After so long without work what is not needed is given back.
+/// The idle time after which unused memory is released.
 const REST: Duration = Duration::from_secs(1);
 
 enum Request {
@@ -34,17 +34,17 @@ enum Request {
     Size(Done<Size>),
 }
 
-/// The checkpoint, open. Requests are done one after the other; closed when dropped, after those
-/// that wait.
+/// An open checkpoint. Requests are processed in order. Dropping it closes the checkpoint after the
+/// queued requests.
 pub struct Checkpointer {
     sender: Option<Sender<Request>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Checkpointer {
-    /// Opens the checkpoint in `dir`, creating it when missing, and hands all its records (key,
-    /// value) to `each` on the calling thread. When it answers [`Loaded::Nothing`], what was handed
-    /// out must be discarded.
+    /// Opens or creates the checkpoint in `dir` and passes all its records (key, value) to `each`
+    /// on the calling thread. If the result is [`Loaded::Nothing`], those records must be
+    /// discarded.
     pub fn open(
         dir: &Path,
         mut each: impl FnMut(&[u8], Bytes),
@@ -65,20 +65,20 @@ impl Checkpointer {
         Ok((Self { sender: Some(sender), thread: Mutex::new(Some(thread)) }, loaded))
     }
 
-    /// Makes batches durable, up to the last that has a mark. They are taken on the checkpoint's thread, one
-    /// when the one before is written, and all of them also when it is closed meanwhile. After an error the
-    /// checkpoint has been set aside or is incomplete, and the next batch must be a reset with the whole
-    /// state; the member itself goes on.
+    /// Persists batches up to the last one with a mark. The checkpoint thread pulls each batch
+    /// after writing the previous one, and writes all of them even if the checkpoint is closed
+    /// meanwhile. After an error the checkpoint is set aside or incomplete, and the next batch must
+    /// be a reset with the full state; the member keeps running.
     pub fn commit(&self, batches: Batches, done: Done) {
         self.send(Request::Commit(batches, done));
     }
 
-    /// Rewrites the checkpoint into a fresh directory, which gives back what is dead.
+    /// Rewrites the checkpoint into a new directory to reclaim dead space.
     pub fn defragment(&self, done: Done) {
         self.send(Request::Defragment(done));
     }
 
-    /// How large it is.
+    /// Passes the size of the checkpoint to `done`.
     pub fn size(&self, done: Done<Size>) {
         self.send(Request::Size(done));
     }
@@ -105,18 +105,18 @@ impl Drop for Checkpointer {
         let begun = Instant::now();
         while !thread.is_finished() {
             if begun.elapsed() > CLOSE_LIMIT {
-                tracing::warn!("the checkpoint does not end, and is left as it is");
+                tracing::warn!("timed out closing the checkpoint; leaving it as it is");
                 return;
             }
             std::thread::sleep(CLOSE_POLL);
         }
-        // It panicked: the checkpoint is made again at the next start.
+        // If the thread panicked, the checkpoint is rebuilt at the next start.
         let _ = thread.join();
     }
 }
 
 fn run(mut keeper: Keeper, requests: &Receiver<Request>) {
-    // Here, since nobody waits for it.
+    // Do this on the background thread, where it delays no caller.
     keeper.forget_reads();
     let mut is_rested = false;
     loop {
@@ -128,7 +128,8 @@ fn run(mut keeper: Keeper, requests: &Receiver<Request>) {
                 Err(_) => return,
             },
             Err(RecvTimeoutError::Timeout) => {
-                // The threads of the backend go on freeing for a moment what they took from this one.
+                // The backend's threads keep freeing memory allocated by this thread for a short
+                // while.
                 k3sup_rs_allocator::give_back();
                 is_rested = true;
                 continue;

@@ -1,11 +1,13 @@
-//! The backend: an index, one sled tree, and the file of blocks. The only file that knows sled.
+//! The backend: an index in one sled tree, plus the block file. This is the only file that uses
+//! sled.
 //!
-//! sled writes each record some five times until its page is full and at rest, and copies the page for each of
-//! them: so most records are in blocks, of which it has a few bytes each.
+//! sled writes each record about five times before its page is full and stable, and copies the page
+//! for each record. Most records are therefore stored in blocks, for which sled holds only a few
+//! bytes.
 //!
-//! sled 0.34.7 does not fsync on its `flush` (Linux: `sync_file_range`), and loses keys
-//! silently when a byte flips. Hence the checksums, the directory, the sync of all its files by
-//! `disk`, and that everything here may be thrown away.
+//! sled 0.34.7 does not fsync on `flush` (on Linux it uses `sync_file_range`), and silently loses
+//! keys when a byte flips. That is the reason for the checksums, the directory record, the sync of
+//! all files by `disk`, and the rule that all data here is disposable.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,16 +23,16 @@ use super::digest::{Directory, unseal};
 use super::edit::{BLOCK, DIRECTORY, Pair, Present, RECORD, edit, read_entry};
 use super::{Backend, Change, CheckpointError, Mark, damaged};
 
-/// Enough to write, which is done at one end; reading is done once, in order. What sled counts is a part
-/// of what it takes.
+/// The size of sled's cache. It is enough because writes go to one end and reading is one
+/// sequential pass. sled uses more memory than it accounts for.
 const CACHE_BYTES: u64 = 2 * 1024 * 1024;
-/// Entries that are read together, and how many such wait to be taken in. A thread of its own reads them: it is
-/// done sooner, and what it has in memory for a while lies in other pages than what is made of the records, so
-/// that these pages can be given back.
+/// The number of entries read per batch and, below, the number of queued batches. A separate thread
+/// reads them, which is faster and keeps its temporary allocations on different pages from the
+/// loaded state, so that those pages can be released.
 const LOAD_ENTRIES: usize = 16;
 const LOAD_BATCHES: usize = 4;
-/// Rounds after which what cannot be freed stays until the next time.
-/// A round frees up to 512 pieces (crossbeam-epoch 0.9, `Global::COLLECT_STEPS` bags of `MAX_OBJECTS`).
+/// The maximum number of collection rounds; remaining garbage waits until the next call. A round
+/// frees up to 512 objects (crossbeam-epoch 0.9, `Global::COLLECT_STEPS` bags of `MAX_OBJECTS`).
 const FREE_ROUNDS: u32 = 16 * 1024;
 /// A database that was closed just now may hold its lock a little longer.
 const LOCK_TRIES: u32 = 100;
@@ -42,7 +44,7 @@ pub(super) struct Tree {
     directory: Directory,
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is what map_err hands over")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn backend(error: sled::Error) -> CheckpointError {
     CheckpointError::Backend(error.to_string())
 }
@@ -66,7 +68,7 @@ impl Tree {
         let directory = match db.get(DIRECTORY).map_err(backend)? {
             Some(sealed) => read_directory(&sealed)?,
             None if db.is_empty() => Directory::default(),
-            None => return Err(damaged("its directory is missing")),
+            None => return Err(damaged("the directory record is missing")),
         };
         let blocks = Blocks::open(dir, directory.blocks_end)?;
         free_replaced();
@@ -76,11 +78,11 @@ impl Tree {
 
 fn read_directory(sealed: &[u8]) -> Result<Directory, CheckpointError> {
     let (_, value) =
-        unseal(DIRECTORY, sealed).ok_or_else(|| damaged("its directory's checksum is wrong"))?;
-    Directory::decode(value).ok_or_else(|| damaged("its directory is of another format"))
+        unseal(DIRECTORY, sealed).ok_or_else(|| damaged("the directory record's checksum is wrong"))?;
+    Directory::decode(value).ok_or_else(|| damaged("the directory record has an unsupported format"))
 }
 
-/// An entry and, of a block, what stands in it.
+/// A loaded index entry: a standalone record, or a block with its records.
 enum Found {
     Own { key: Vec<u8>, sum: u128, value: Bytes },
     Block { sum: u128, records: Vec<(Bytes, Bytes)> },
@@ -88,7 +90,7 @@ enum Found {
 
 type FoundSome = Result<Vec<Found>, CheckpointError>;
 
-/// Reads all entries, for as long as somebody wants them.
+/// Reads all entries until the receiver is dropped.
 fn read(db: &sled::Db, blocks: &Blocks, found: &SyncSender<FoundSome>) {
     let mut all = db.iter().filter_map(|entry| match entry {
         Ok((key, sealed)) => read_found(blocks, &key, &sealed).transpose(),
@@ -103,7 +105,7 @@ fn read(db: &sled::Db, blocks: &Blocks, found: &SyncSender<FoundSome>) {
     }
 }
 
-/// Reads one entry; the directory is none.
+/// Reads one entry. Returns `None` for the directory.
 fn read_found(
     blocks: &Blocks,
     key: &[u8],
@@ -118,11 +120,11 @@ fn read_found(
         }
         Some((&BLOCK, first)) => read_block(blocks, key, first, sealed).map(Some),
         _ if key == DIRECTORY => Ok(None),
-        _ => Err(damaged("it holds a key that was never written")),
+        _ => Err(damaged("the index contains an unknown key")),
     }
 }
 
-/// Reads a block, and checks it.
+/// Reads and verifies a block.
 fn read_block(
     blocks: &Blocks,
     key: &[u8],
@@ -136,24 +138,24 @@ fn read_block(
     Ok(Found::Block { sum, records })
 }
 
-/// Frees what sled has replaced. It leaves that to its further use, a little each time: of what a large
-/// batch replaced most would stay in memory, for ever when no other batch comes.
+/// Frees the memory that sled has replaced. sled does this gradually during later operations, so
+/// most garbage from a large batch would remain forever if no other batch followed.
 pub(super) fn free_replaced() {
     let freed = Arc::new(AtomicBool::new(false));
     let flag = freed.clone();
-    // Freed in the order of being left: this one is the last.
+    // Deferred functions run in order, so this one runs last.
     crossbeam_epoch::pin().defer(move || flag.store(true, Ordering::Relaxed));
     for _ in 0..FREE_ROUNDS {
         crossbeam_epoch::pin().flush();
         if freed.load(Ordering::Relaxed) {
             return;
         }
-        // Nothing is freed while a thread of sled's is in the middle of something.
+        // Nothing can be freed while a sled thread is pinned.
         yield_now();
     }
 }
 
-/// Adds what was found to the numbers, and hands the records out.
+/// Adds an entry to the counters and passes its records to `each`.
 fn hand_out(entry: Found, found: &mut Directory, each: &mut dyn FnMut(&[u8], Bytes)) {
     let mut give = |found: &mut Directory, key: &[u8], value: Bytes| {
         found.add_record(key.len() + value.len());
@@ -206,7 +208,7 @@ impl Backend for Tree {
         })?;
         if found != self.directory {
             let reason = format!(
-                "it holds {} records and should hold {}, or some are old",
+                "found {} records, expected {}; some are missing or stale",
                 found.records, self.directory.records
             );
             return Err(CheckpointError::Damaged(reason));
@@ -218,7 +220,7 @@ impl Backend for Tree {
         let edited = edit(self, &self.directory, changes, mark)?;
         self.blocks.append(self.directory.blocks_end, &edited.content)?;
         if mark.is_some() {
-            // Before the index says so.
+            // Sync the blocks before the index refers to them.
             self.blocks.sync()?;
         }
         let mut batch = sled::Batch::default();

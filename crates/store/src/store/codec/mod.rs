@@ -1,7 +1,8 @@
-//! How a [`Command`] stands in the Raft log, and an [`Outcome`] on the wire between members.
+//! The encoding of a [`Command`] in the Raft log and of an [`Outcome`] between members.
 //!
-//! A command is a version byte, a tag and its fields. Decoding does not copy: keys and values are
-//! slices of the input. Arbitrary bytes give an error, never a panic. Knows nothing of Raft.
+//! A command consists of a version byte, a tag and its fields. Decoding does not copy: keys and
+//! values are slices of the input. Invalid input produces an error, never a panic. This module is
+//! independent of Raft.
 
 mod ops;
 #[cfg(test)]
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use self::wire::{Reader, Writer};
 use super::types::{AlarmKind, Caller, Command, MemberRecord, Outcome};
 
-/// First byte of an encoded command. Another number is another format.
+/// The format version, stored as the first byte of an encoded command.
 const VERSION: u8 = 1;
 
 mod tag {
@@ -32,11 +33,11 @@ mod tag {
     pub(super) const AS: u8 = 13;
 }
 
-/// Why bytes are not a command or an outcome.
+/// A failure to decode a command or an outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// It ends too early, or a length points past its end.
-    #[error("the record ends too early")]
+    /// The input is truncated, or a length points past its end.
+    #[error("the record is truncated")]
     Truncated,
     /// Bytes are left after the last field.
     #[error("bytes are left after the end of the record")]
@@ -50,17 +51,17 @@ pub enum CodecError {
     /// A number has more than 64 bits.
     #[error("a number is out of range")]
     Number,
-    /// A text is not UTF-8.
-    #[error("a text is not UTF-8")]
+    /// A string is not valid UTF-8.
+    #[error("a string is not valid UTF-8")]
     Text,
-    /// Transactions are nested more deeply than any client may.
+    /// Transactions are nested more deeply than any client is allowed to.
     #[error("transactions are nested too deeply")]
     Depth,
-    /// A change of users or roles is not readable.
-    #[error("the change of users or roles is not readable")]
+    /// A change to users or roles cannot be decoded.
+    #[error("cannot decode the change to users or roles")]
     Change,
-    /// The outcome is not readable.
-    #[error("the outcome is not readable")]
+    /// The outcome cannot be decoded.
+    #[error("cannot decode the outcome")]
     Outcome,
 }
 
@@ -129,7 +130,7 @@ fn write_command(out: &mut Writer, command: &Command) {
         }
         Command::Auth(change) => {
             out.byte(tag::AUTH);
-            // Into memory, and of a value that always has a form: it cannot fail.
+            // This cannot fail: it writes to memory, and every change is serializable.
             out.bytes(&postcard::to_allocvec(change).unwrap_or_default());
         }
         Command::As { caller, command } => {
@@ -159,7 +160,7 @@ fn write_system_put(
     }
 }
 
-/// Decodes what [`encode`] gave. Keys and values are slices of `input` and keep it alive.
+/// Decodes the output of [`encode`]. Keys and values are slices of `input` and keep it alive.
 pub fn decode(input: Bytes) -> Result<Command, CodecError> {
     let mut from = Reader::new(input);
     let version = from.byte()?;
@@ -180,12 +181,12 @@ pub fn decode(input: Bytes) -> Result<Command, CodecError> {
     Ok(command)
 }
 
-/// Encodes an outcome, to answer a member that forwarded a command.
+/// Encodes an outcome for the member that forwarded the command.
 pub fn encode_outcome(outcome: &Outcome) -> Result<Vec<u8>, CodecError> {
     postcard::to_allocvec(outcome).map_err(|_| CodecError::Outcome)
 }
 
-/// Decodes what [`encode_outcome`] gave.
+/// Decodes the output of [`encode_outcome`].
 pub fn decode_outcome(input: &[u8]) -> Result<Outcome, CodecError> {
     postcard::from_bytes(input).map_err(|_| CodecError::Outcome)
 }
@@ -264,7 +265,7 @@ pub(super) fn write_member(out: &mut Writer, member: &MemberRecord) {
     }
 }
 
-/// Takes a member's record off the front.
+/// Reads a member record.
 pub(super) fn read_member(from: &mut Reader) -> Result<MemberRecord, CodecError> {
     let read_urls = |from: &mut Reader| -> Result<Vec<String>, CodecError> {
         let count = from.len()?;
@@ -278,7 +279,7 @@ pub(super) fn read_member(from: &mut Reader) -> Result<MemberRecord, CodecError>
     })
 }
 
-/// About how long the encoding will be, to reserve once.
+/// Estimates the encoded size, so that the buffer is allocated once.
 fn size_hint(command: &Command) -> usize {
     const FIXED: usize = 32;
     match command {

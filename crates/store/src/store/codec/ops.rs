@@ -1,4 +1,4 @@
-//! The hot commands: put, delete and transactions with all they may hold.
+//! The encoding of the most frequent commands: put, delete and transactions.
 
 use super::super::types::{
     Compare, CompareOp, CompareTarget, DeleteRange, KeyRange, Put, RangeQuery, SortOrder,
@@ -7,8 +7,8 @@ use super::super::types::{
 use super::CodecError;
 use super::wire::{Reader, Writer};
 
-/// Deepest nesting of transactions. A level takes at least one operation, and
-/// [`crate::limits::TXN_OPS_MAX`] is the sum over the levels.
+/// The maximum nesting depth of transactions. Each level uses at least one operation, and
+/// [`crate::limits::TXN_OPS_MAX`] limits the sum over all levels.
 const DEPTH_MAX: usize = crate::limits::TXN_OPS_MAX;
 
 const PREV_KV: u8 = 1;

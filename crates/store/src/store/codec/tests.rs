@@ -1,4 +1,4 @@
-//! Round trips of every command, and hostile bytes.
+//! Round-trip tests for every command, and tests with malformed input.
 
 use bytes::Bytes;
 use proptest::collection::vec;

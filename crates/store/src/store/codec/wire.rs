@@ -1,4 +1,5 @@
-//! The primitives of the codec: variable-length integers, lengths, slices. Knows no commands.
+//! The primitives of the codec: variable-length integers, lengths and slices. Independent of
+//! commands.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -8,30 +9,30 @@ use super::CodecError;
 pub(in crate::store) struct Writer(BytesMut);
 
 impl Writer {
-    /// An empty buffer with room for `capacity` bytes.
+    /// Creates an empty buffer with room for `capacity` bytes.
     pub(in crate::store) fn with_capacity(capacity: usize) -> Self {
         Self(BytesMut::with_capacity(capacity))
     }
 
-    /// What was written.
+    /// Returns the written bytes.
     pub(in crate::store) fn finish(self) -> Bytes {
         self.0.freeze()
     }
 
-    /// How many bytes were written.
+    /// Returns the number of bytes written.
     pub(in crate::store) fn written(&self) -> usize {
         self.0.len()
     }
 
-    /// One byte.
+    /// Writes one byte.
     pub(in crate::store) fn byte(&mut self, value: u8) {
         self.0.put_u8(value);
     }
 
-    /// LEB128: seven bits a byte, least significant first.
+    /// Writes an integer as LEB128: seven bits per byte, least significant first.
     pub(in crate::store) fn unsigned(&mut self, mut value: u64) {
         while value >= 0x80 {
-            #[expect(clippy::cast_possible_truncation, reason = "the low seven bits are meant")]
+            #[expect(clippy::cast_possible_truncation, reason = "only the low seven bits are needed")]
             self.0.put_u8(value as u8 | 0x80);
             value >>= 7;
         }
@@ -39,29 +40,29 @@ impl Writer {
         self.0.put_u8(value as u8);
     }
 
-    /// Zigzag, so that small negative numbers stay short.
+    /// Writes a zigzag-encoded integer, so that small negative numbers stay short.
     pub(in crate::store) fn signed(&mut self, value: i64) {
         self.unsigned(((value << 1) ^ (value >> 63)).cast_unsigned());
     }
 
-    /// A length.
+    /// Writes a length.
     pub(in crate::store) fn len(&mut self, value: usize) {
         self.unsigned(value as u64);
     }
 
-    /// Bytes whose number the reader knows.
+    /// Writes bytes without a length prefix.
     pub(in crate::store) fn fixed(&mut self, value: &[u8]) {
         self.0.put_slice(value);
     }
 
-    /// A length and that many bytes.
+    /// Writes bytes with a length prefix.
     pub(in crate::store) fn bytes(&mut self, value: &[u8]) {
         self.len(value.len());
         self.0.put_slice(value);
     }
 }
 
-/// Takes primitives off the front of a buffer; byte strings are slices of it, not copies.
+/// Reads primitives from the front of a buffer. Byte strings are slices of the buffer, not copies.
 pub(in crate::store) struct Reader(Bytes);
 
 impl Reader {
@@ -69,7 +70,7 @@ impl Reader {
         Self(input)
     }
 
-    /// How many bytes are left.
+    /// Returns the number of unread bytes.
     pub(in crate::store) fn remaining(&self) -> usize {
         self.0.len()
     }
@@ -99,8 +100,8 @@ impl Reader {
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
-    /// A length that fits into what is left: each counted thing takes at least one byte, so a
-    /// lying length cannot make the caller reserve more memory than the input has bytes.
+    /// Reads a length and checks it against the remaining input. Each item takes at least one byte,
+    /// so a forged length cannot make the caller reserve more items than the input has bytes.
     pub(in crate::store) fn len(&mut self) -> Result<usize, CodecError> {
         let value = self.unsigned()?;
         match usize::try_from(value) {
@@ -118,19 +119,19 @@ impl Reader {
         String::from_utf8(self.bytes()?.into()).map_err(|_| CodecError::Text)
     }
 
-    /// Exactly `N` bytes.
+    /// Reads exactly `N` bytes.
     pub(in crate::store) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
         let mut bytes = [0; N];
         self.0.try_copy_to_slice(&mut bytes).map_err(|_| CodecError::Truncated)?;
         Ok(bytes)
     }
 
-    /// All that is left.
+    /// Reads all remaining bytes.
     pub(in crate::store) fn rest(&mut self) -> Bytes {
         std::mem::take(&mut self.0)
     }
 
-    /// All that is left, as text.
+    /// Reads all remaining bytes as a string.
     pub(in crate::store) fn rest_string(&mut self) -> Result<String, CodecError> {
         String::from_utf8(self.rest().into()).map_err(|_| CodecError::Text)
     }

@@ -1,56 +1,57 @@
-//! When leases end. Only the leader runs this clock: it proposes to revoke what expired, and
-//! nobody else's clock matters (etcd `server/lease/lessor.go`).
+//! Tracks lease expiry. Only the leader runs this clock and proposes revocations, so the clocks of
+//! other members are irrelevant (etcd `server/lease/lessor.go`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use super::super::types::LeaseId;
 
-/// How often what is left of a long lease is recorded.
+/// The interval at which the remaining TTL of a long lease is checkpointed.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Most leases in one checkpoint command.
+/// The maximum number of leases in one checkpoint command.
 const CHECKPOINT_BATCH: usize = 1000;
 
-/// When a revocation that was not applied is asked for again.
+/// The delay before a revocation that was not applied is retried.
 const REVOKE_RETRY: Duration = Duration::from_secs(3);
 
-/// Most leases that a new leader lets expire in one second, three quarters of what is revoked in
-/// that time: a pile-up of renewed leases must not take it all.
+/// The maximum number of leases that a new leader lets expire per second. It is three quarters of
+/// the revocation rate, so that a backlog of refreshed leases cannot use all of it.
 const EXPIRIES_PER_SECOND: usize = 750;
 
-/// What a renewal came to.
+/// The result of a lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// It runs on.
+    /// The lease was renewed.
     Renewed {
         /// The new time to live in seconds.
         ttl: i64,
-        /// What is left of it was recorded: a command has to clear that (0 seconds), or a new
-        /// leader would end it too early.
+        /// Whether the lease has a checkpoint, which a command must clear (0 seconds) so that a new
+        /// leader does not expire it early.
         clear_checkpoint: bool,
     },
-    /// It has expired and is about to be revoked: the answer has to wait until it is, and is then
-    /// that of [`Renewal::NotFound`].
+    /// The lease has expired and is about to be revoked. The response must wait for the revocation
+    /// and is then the same as for [`Renewal::NotFound`].
     Expired,
-    /// There is no such lease: the client is told a time to live of 0.
+    /// The lease does not exist. The client receives a TTL of 0.
     NotFound,
-    /// This member does not lead.
+    /// This member is not the leader.
     NotLeader,
 }
 
-/// One lease.
+/// The timers of one lease.
 #[derive(Debug)]
 struct Timing {
     ttl: i64,
     deadline: Instant,
-    /// When it is looked at next: its deadline, later when it was already offered as expired.
+    /// The time of the next expiry check: the deadline, or the retry time if it was already
+    /// reported as expired.
     due: Instant,
     next_checkpoint: Option<Instant>,
     is_checkpointed: bool,
 }
 
-/// The leases of a leader.
+/// The lease timers of a leader.
 #[derive(Debug, Default)]
 struct Book {
     leases: HashMap<LeaseId, Timing>,
@@ -58,22 +59,26 @@ struct Book {
     checkpoints: BTreeSet<(Instant, LeaseId)>,
 }
 
-/// The leader's clock. On other members it knows no lease and answers [`Renewal::NotLeader`].
+/// The leader's lease clock. On other members it tracks no leases and returns
+/// [`Renewal::NotLeader`].
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     book: Option<Book>,
 }
 
 impl LeaseClock {
-    /// A member that does not lead.
+    /// Creates a stopped clock, for a member that is not the leader.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Becomes leader, or starts again as one after the state was replaced. Every lease gets what
-    /// was recorded of it or else its whole time, plus `extend` (the election time-out: clients
-    /// could not renew meanwhile). `leases` are number, granted seconds, recorded seconds left (0:
-    /// none). Where too many would end at once, the later ones are put off.
+    /// Starts the clock when this member becomes leader, or restarts it after the state was
+    /// replaced. `leases` holds the ID, granted TTL and checkpointed TTL (0 if none) of each lease,
+    /// in seconds.
+    ///
+    /// Each lease gets its checkpointed TTL, or else its full TTL, plus `extend` (the election
+    /// timeout, during which clients could not renew). If too many leases would expire at once, the
+    /// later ones are postponed.
     pub fn promote(
         &mut self,
         leases: impl IntoIterator<Item = (LeaseId, i64, i64)>,
@@ -101,38 +106,38 @@ impl LeaseClock {
         self.book = Some(book);
     }
 
-    /// Leads no more: forgets all times.
+    /// Stops the clock and discards all timers when leadership is lost.
     pub fn demote(&mut self) {
         self.book = None;
     }
 
-    /// Whether it runs.
+    /// Returns whether the clock is running.
     pub fn is_leader(&self) -> bool {
         self.book.is_some()
     }
 
-    /// A lease was granted (applied).
+    /// Records an applied grant.
     pub fn granted(&mut self, id: LeaseId, ttl: i64, now: Instant) {
         if let Some(book) = &mut self.book {
             book.insert(id, ttl, now + seconds_of(ttl), now, false);
         }
     }
 
-    /// A lease was revoked (applied).
+    /// Records an applied revocation.
     pub fn revoked(&mut self, id: LeaseId) {
         if let Some(book) = &mut self.book {
             book.remove(id);
         }
     }
 
-    /// What is left of a lease was recorded (applied); 0 clears it.
+    /// Records an applied lease checkpoint. A `remaining` of 0 clears it.
     pub fn checkpointed(&mut self, id: LeaseId, remaining: i64) {
         if let Some(timing) = self.book.as_mut().and_then(|book| book.leases.get_mut(&id)) {
             timing.is_checkpointed = remaining > 0;
         }
     }
 
-    /// Starts a lease's time afresh.
+    /// Resets a lease to its full TTL.
     pub fn renew(&mut self, id: LeaseId, now: Instant) -> Renewal {
         let Some(book) = &mut self.book else { return Renewal::NotLeader };
         let Some(timing) = book.leases.get(&id) else { return Renewal::NotFound };
@@ -144,24 +149,24 @@ impl LeaseClock {
         Renewal::Renewed { ttl, clear_checkpoint }
     }
 
-    /// Whole seconds that a lease has left, 0 when it has expired; `None` when there is no such
-    /// lease or this member does not lead.
+    /// Returns the remaining TTL in whole seconds, or 0 if the lease has expired. Returns `None` if
+    /// the lease does not exist or this member is not the leader.
     pub fn remaining(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let timing = self.book.as_ref()?.leases.get(&id)?;
         let left = timing.deadline.saturating_duration_since(now);
         Some(i64::try_from(left.as_secs()).unwrap_or(i64::MAX))
     }
 
-    /// Puts leases into the order in which they end, where this member leads: nobody else knows.
+    /// Sorts leases by expiry time. Does nothing unless this member is the leader.
     pub fn sort_by_end(&self, leases: &mut [LeaseId]) {
         let Some(book) = &self.book else { return };
-        // One that was granted a moment ago may not be in the book yet: it comes last.
+        // A lease that was just granted may not be tracked yet, and sorts last.
         let end = |id: &LeaseId| book.leases.get(id).map(|timing| timing.deadline);
         leases.sort_by_key(|id| (end(id).is_none(), end(id)));
     }
 
-    /// Up to `limit` leases that have expired, to be revoked. One that is not revoked within a few
-    /// seconds is given again.
+    /// Returns up to `limit` expired leases to revoke. A lease that is not revoked within a few
+    /// seconds is returned again.
     pub fn expired(&mut self, now: Instant, limit: usize) -> Vec<LeaseId> {
         let Some(book) = &mut self.book else { return Vec::new() };
         let due: Vec<_> = book
@@ -181,13 +186,12 @@ impl LeaseClock {
         due
     }
 
-    /// When [`LeaseClock::expired`] may next have something.
+    /// Returns the earliest time at which [`LeaseClock::expired`] may return a lease.
     pub fn next_expiry(&self) -> Option<Instant> {
         self.book.as_ref()?.due.first().map(|(due, _)| *due)
     }
 
-    /// What is left of the long leases whose record is due: pairs for a checkpoint command. Empty
-    /// when nothing is due.
+    /// Returns the ID and remaining TTL of each long lease that is due for a checkpoint.
     pub fn checkpoints_due(&mut self, now: Instant) -> Vec<(LeaseId, i64)> {
         let Some(book) = &mut self.book else { return Vec::new() };
         let mut found = Vec::new();
@@ -236,7 +240,7 @@ impl Book {
         }
     }
 
-    /// A lease that has longer than the interval to go is recorded at its end.
+    /// Schedules a checkpoint after one interval, if the lease lasts longer than that.
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Instant) {
         let Some(timing) = self.leases.get_mut(&id) else { return };
         if timing.deadline.saturating_duration_since(now) > CHECKPOINT_INTERVAL {
@@ -255,7 +259,7 @@ fn seconds_of(seconds: i64) -> Duration {
 mod tests {
     use super::*;
 
-    /// A leader with leases of 10 s, number 1, and 1000 s, number 2, at second 0.
+    /// Returns a running clock with lease 1 (10 s) and lease 2 (1000 s), started at second 0.
     fn leader() -> (LeaseClock, impl Fn(u64) -> Instant) {
         let start = Instant::now();
         let at = move |seconds| start + Duration::from_secs(seconds);
@@ -377,7 +381,7 @@ mod tests {
         clock.checkpointed(2, 700);
         assert!(clock.checkpoints_due(at(300)).is_empty());
         assert_eq!(clock.checkpoints_due(at(600)), [(2, 400)]);
-        // A renewal puts the next one off.
+        // A renewal postpones the next checkpoint.
         clock.renew(2, at(650));
         assert!(clock.checkpoints_due(at(900)).is_empty());
         assert_eq!(clock.checkpoints_due(at(950)), [(2, 700)]);

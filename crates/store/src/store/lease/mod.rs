@@ -1,5 +1,5 @@
-//! Leases: the replicated part (which leases there are and what is attached to them) and, for the
-//! leader alone, the clock that says when they end. Pure: `now` is passed in.
+//! Leases: the replicated state (the leases and their keys) and the expiry clock that runs only on
+//! the leader. The current time is always passed in as `now`.
 
 mod clock;
 mod replicated;

@@ -1,5 +1,5 @@
-//! What all members know of leases. No time: when one ends is decided by the leader, which then
-//! proposes to revoke it.
+//! The replicated lease state. It has no timers: the leader decides when a lease expires and
+//! proposes its revocation.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,25 +13,26 @@ use crate::limits::LEASE_TTL_SECONDS_MAX;
 pub struct Lease {
     /// Granted time to live in seconds.
     pub ttl: i64,
-    /// Seconds left when it was last recorded; 0 when it was not.
+    /// The remaining seconds at the last checkpoint, or 0 if there is none.
     pub remaining: i64,
     keys: HashSet<Bytes>,
 }
 
 impl Lease {
-    /// A lease nothing is attached to.
+    /// Creates a lease with no attached keys.
     pub fn new(ttl: i64, remaining: i64) -> Self {
         Self { ttl, remaining, keys: HashSet::new() }
     }
 
-    /// The attached keys, sorted.
+    /// Returns the attached keys, sorted.
     pub fn keys(&self) -> Vec<Bytes> {
         let mut keys: Vec<_> = self.keys.iter().cloned().collect();
         keys.sort_unstable();
         keys
     }
 
-    /// The seconds that a new leader gives it: what was left when last recorded, else all.
+    /// Returns the TTL that a new leader assigns: the checkpointed TTL if there is one, or else the
+    /// full TTL.
     pub fn seconds_left(&self) -> i64 {
         if self.remaining > 0 { self.remaining } else { self.ttl }
     }
@@ -42,7 +43,7 @@ impl Lease {
 pub struct Leases(BTreeMap<LeaseId, Lease>);
 
 impl Leases {
-    /// Creates a lease. The shortest time to live is the proposer's decision.
+    /// Creates a lease. The proposer enforces the minimum TTL.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl: i64) -> Result<(), StoreError> {
         if id == 0 {
             return Err(StoreError::LeaseNotFound);
@@ -57,22 +58,22 @@ impl Leases {
         Ok(())
     }
 
-    /// Puts back a lease from a record.
+    /// Restores a lease from a stored record.
     pub(crate) fn restore(&mut self, id: LeaseId, lease: Lease) {
         self.0.insert(id, lease);
     }
 
-    /// Removes a lease. Its keys are the caller's to delete.
+    /// Removes a lease. The caller must delete its keys.
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         self.0.remove(&id)
     }
 
-    /// One lease.
+    /// Looks up a lease.
     pub(crate) fn get(&self, id: LeaseId) -> Option<&Lease> {
         self.0.get(&id)
     }
 
-    /// Records what is left of a lease; gives whether there is such a lease.
+    /// Records the remaining TTL of a lease. Returns whether the lease exists.
     pub(crate) fn checkpoint(&mut self, id: LeaseId, remaining: i64) -> bool {
         match self.0.get_mut(&id) {
             Some(lease) => {
@@ -83,19 +84,19 @@ impl Leases {
         }
     }
 
-    /// All leases by number.
+    /// Iterates over all leases in ID order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.0.iter().map(|(id, lease)| (*id, lease))
     }
 
-    /// Attaches a key; 0 is no lease.
+    /// Attaches a key to a lease. ID 0 means no lease.
     pub(crate) fn attach(&mut self, id: LeaseId, key: Bytes) {
         if let Some(lease) = self.0.get_mut(&id) {
             lease.keys.insert(key);
         }
     }
 
-    /// Detaches a key; 0 is no lease.
+    /// Detaches a key from a lease. ID 0 means no lease.
     pub(crate) fn detach(&mut self, id: LeaseId, key: &[u8]) {
         if let Some(lease) = self.0.get_mut(&id) {
             lease.keys.remove(key);

@@ -1,12 +1,12 @@
-//! Events from history, for a watcher that is behind.
+//! Replays events from history for a watcher that is catching up.
 
 use super::super::types::{Event, EventKind, KeyRange, KeyValue, Revision, StoreError};
 use super::{Mvcc, Version, contains};
 
 impl Mvcc {
-    /// Gives the events of the keys in `range`, one revision after the other from `from` on, also
-    /// revisions without any; until `give` wants no more or about `budget` changes were visited.
-    /// Gives up to which revision all was given.
+    /// Calls `give` with the events in `range` for each revision starting at `from`, including
+    /// revisions without matching events. Stops when `give` returns `false` or about `budget`
+    /// changes were visited. Returns the last revision delivered.
     pub(crate) fn events_since(
         &self,
         range: &KeyRange,
@@ -37,8 +37,9 @@ impl Mvcc {
         Ok(self.revision)
     }
 
-    /// Gives the versions made in `from..=to`, whole revisions, until about `budget` were given. `from`
-    /// is later than what was trimmed. Gives the revision to go on with.
+    /// Calls `give` for the versions written in `from..=to`, in whole revisions, until about
+    /// `budget` were delivered. `from` must be after the trimmed history. Returns the revision at
+    /// which to continue.
     pub(crate) fn versions_since(
         &self,
         from: Revision,
@@ -61,13 +62,14 @@ impl Mvcc {
         to + 1
     }
 
-    /// The event of a change, unless the compaction of its revision forgot it: of a key that changed
-    /// twice in it the last change is left.
+    /// Returns the event for a change, unless compaction at its revision removed it. If a key
+    /// changed twice in that revision, only the last change remains.
     fn event_of(&self, change: &Version) -> Option<Event> {
         let history = self.keys.get(change.key())?;
         history.changes_of(change.modified).iter().find(|left| left.sub == change.sub)?;
         let is_creation = change.created == change.modified;
-        // As etcd, which reads at the revision before: compacted there, it is left out.
+        // Like etcd, read the previous value at the preceding revision, and omit it if that is
+        // compacted.
         let before = (change.modified > self.compact_revision && !is_creation)
             .then(|| history.at(change.modified - 1))
             .flatten();
@@ -75,7 +77,7 @@ impl Mvcc {
     }
 }
 
-/// The event that a change made.
+/// Builds the event for a change.
 pub(super) fn event(version: &Version, prev_kv: Option<KeyValue>) -> Event {
     let kind = if version.is_tombstone() { EventKind::Delete } else { EventKind::Put };
     Event { kind, kv: version.to_pair(), prev_kv }

@@ -1,30 +1,30 @@
-//! Compaction: history up to a revision is forgotten. What can be read changes at once; memory is
-//! given back in steps, so that no writer waits for it.
+//! Compaction discards the history up to a revision. Reads are affected immediately, but memory is
+//! freed in steps so that writers are not blocked.
 
 use super::super::types::{Revision, StoreError};
 use super::{Mvcc, Version, weight};
 
-/// How far the memory of forgotten versions was given back.
+/// The progress of freeing compacted versions.
 #[derive(Debug, Default)]
 pub(super) struct Trim {
     /// All keys were trimmed to this revision.
     done: Revision,
-    /// The revision that keys are trimmed to now, and how many of the changes made in that very
-    /// revision were visited. These changes stay in the journal: they can still be read.
+    /// The current trim target, and the number of changes at exactly that revision that were
+    /// visited. Those changes stay in the journal because they are still readable.
     under_way: Option<(Revision, usize)>,
 }
 
-/// A version that is gone.
+/// Identifies a version that compaction removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Forgotten {
-    /// Its revision.
+    /// The revision of the version.
     pub(crate) revision: Revision,
-    /// Its place in the revision.
+    /// The position of the change within its revision.
     pub(crate) sub: u32,
 }
 
 impl Mvcc {
-    /// Forgets the history before `revision`, which itself stays readable.
+    /// Discards the history before `revision`, which itself remains readable.
     pub(crate) fn compact(&mut self, revision: Revision) -> Result<(), StoreError> {
         if revision <= self.compact_revision {
             return Err(StoreError::Compacted);
@@ -36,8 +36,8 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Gives back the memory of up to `budget` changes, of none that a reader of `floor` may
-    /// need. Tells each version that went. Gives whether more is to be done.
+    /// Frees up to `budget` changes, except those that a reader at `floor` may need, and calls
+    /// `forgotten` for each removed version. Returns whether work remains.
     pub(crate) fn trim(
         &mut self,
         floor: Revision,
@@ -59,8 +59,8 @@ impl Mvcc {
         true
     }
 
-    /// Trims the key of one change. Gives how many changes of `target` itself were visited, or
-    /// nothing when all is done.
+    /// Trims the key of the next change. Returns the number of changes visited at `target` itself,
+    /// or `None` when finished.
     fn trim_next(
         &mut self,
         target: Revision,

@@ -1,38 +1,41 @@
-//! The hash of the key space, byte for byte etcd's `HashKV`, so that a member of either kind with
-//! the same history gives the same number (etcd `server/storage/mvcc/hash.go`).
+//! The hash of the key space. It is identical to etcd's `HashKV`, so both implementations return
+//! the same value for the same history (etcd `server/storage/mvcc/hash.go`).
 
 use bytes::{BufMut, Bytes};
 
 use super::super::types::{KeyRange, Revision};
 use super::{History, Key, Mvcc, Version};
 
-/// The hash and what it is of.
+/// A hash of the key space and the revisions it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHash {
-    /// CRC-32C of all that `revision` and later compactions can still see.
+    /// The CRC-32C of all versions that `revision` and later compactions can still see.
     pub hash: u32,
-    /// Up to which revision.
+    /// The last revision included.
     pub revision: Revision,
-    /// The compaction it starts from, -1 when there was none.
+    /// The compaction revision at which the hash starts, or -1 if there was no compaction.
     pub compact_revision: Revision,
 }
 
-/// Versions gathered to be hashed: etcd's order is that of revisions, the index's that of keys.
+/// Collects the versions to hash, because etcd hashes in revision order while the index is in key
+/// order.
 pub(crate) struct Gathered {
     revision: Revision,
     compact_revision: Revision,
     versions: Vec<Version>,
-    /// What the compaction kept, as long as no key was found that the revision sees.
+    /// The versions retained by the compaction. Becomes `None` once a key is found that exists at
+    /// the revision.
     kept: Option<Vec<Version>>,
 }
 
 impl Gathered {
-    /// Nothing gathered yet.
+    /// Creates an empty collector.
     pub(crate) fn new(revision: Revision, compact_revision: Revision) -> Self {
         Self { revision, compact_revision, versions: Vec::new(), kept: Some(Vec::new()) }
     }
 
-    /// Gathers from up to `budget` keys from `from` on. Gives the key to go on with.
+    /// Collects the versions of up to `budget` keys starting at `from`. Returns the key at which to
+    /// continue.
     pub(crate) fn step(&mut self, mvcc: &Mvcc, from: Option<&[u8]>, budget: usize) -> Option<Key> {
         let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
         for (visited, (key, history)) in mvcc.histories(&all, from).enumerate() {
@@ -44,8 +47,8 @@ impl Gathered {
         None
     }
 
-    /// Everything after the last compaction; from before it only what the revision still sees, or,
-    /// when it sees no key at all, what the compaction kept.
+    /// Collects all versions after the last compaction. Older versions are included only if visible
+    /// at the revision or, when no key is visible at all, if the compaction retained them.
     fn gather(&mut self, history: &History) {
         let seen = history.at(self.revision);
         if seen.is_some() {
@@ -64,7 +67,7 @@ impl Gathered {
         }
     }
 
-    /// The hash.
+    /// Computes the hash.
     pub(crate) fn finish(mut self) -> u32 {
         self.versions.extend(self.kept.take().unwrap_or_default());
         self.versions.sort_unstable_by_key(|version| version.place());
@@ -80,7 +83,8 @@ impl Gathered {
     }
 }
 
-/// `main ‖ '_' ‖ sub`, and a `t` on a deletion (etcd `server/storage/mvcc/revision.go`).
+/// Encodes a revision as `main ‖ '_' ‖ sub`, with a `t` suffix for a deletion (etcd
+/// `server/storage/mvcc/revision.go`).
 fn put_revision(out: &mut Vec<u8>, version: &Version) {
     out.put_i64(version.modified);
     out.put_u8(b'_');
@@ -90,7 +94,7 @@ fn put_revision(out: &mut Vec<u8>, version: &Version) {
     }
 }
 
-/// `mvccpb.KeyValue` in the order of its fields, zeros left out; a deletion has only the key.
+/// Encodes a `mvccpb.KeyValue` in field order, omitting zero values. A deletion has only the key.
 fn put_pair(out: &mut Vec<u8>, version: &Version) {
     put_field_bytes(out, 1, version.key());
     if version.is_tombstone() {
@@ -120,7 +124,7 @@ fn put_field_bytes(out: &mut Vec<u8>, field: u8, value: &[u8]) {
 
 fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
-        #[expect(clippy::cast_possible_truncation, reason = "the low seven bits are meant")]
+        #[expect(clippy::cast_possible_truncation, reason = "only the low seven bits are needed")]
         out.put_u8(value as u8 | 0x80);
         value >>= 7;
     }

@@ -1,22 +1,23 @@
-//! The versions of one key, oldest first, and which of them a revision sees.
+//! The versions of one key, oldest first, and their visibility at a revision.
 
 use std::mem::take;
 
 use super::super::types::Revision;
 use super::Version;
 
-/// All versions of one key, oldest first, never none. Most keys have one: it stands inline.
+/// All versions of one key, oldest first. Never empty. Most keys have a single version, which is
+/// stored inline.
 #[derive(Clone, Debug)]
 pub(crate) enum History {
     /// One version.
     One(Version),
-    /// Several versions, without room for more: the index takes two words for a key either way, and the allocator
-    /// grows most pieces where they are.
+    /// Several versions, with no spare capacity. This keeps the index at two words per key, and the
+    /// allocator can usually grow the slice in place.
     Many(Box<[Version]>),
 }
 
 impl History {
-    /// All versions, oldest first.
+    /// Returns all versions, oldest first.
     pub(crate) fn versions(&self) -> &[Version] {
         match self {
             Self::One(version) => std::slice::from_ref(version),
@@ -24,15 +25,15 @@ impl History {
         }
     }
 
-    /// The newest version, unless it is a deletion.
+    /// Returns the newest version, unless it is a deletion.
     pub(crate) fn latest(&self) -> Option<&Version> {
         self.versions().last().filter(|version| !version.is_tombstone())
     }
 
-    /// What `revision` sees.
+    /// Returns the version that is visible at `revision`.
     pub(crate) fn at(&self, revision: Revision) -> Option<&Version> {
         let versions = self.versions();
-        // Nearly all reads are of the present.
+        // Nearly all reads are at the latest revision.
         match versions.last() {
             Some(newest) if newest.modified <= revision => self.latest(),
             _ => {
@@ -42,7 +43,7 @@ impl History {
         }
     }
 
-    /// The changes made in `revision`.
+    /// Returns the changes made in `revision`.
     pub(crate) fn changes_of(&self, revision: Revision) -> &[Version] {
         let versions = self.versions();
         let from = versions.partition_point(|version| version.modified < revision);
@@ -70,9 +71,10 @@ impl History {
         *self = Self::Many(versions.into());
     }
 
-    /// How many versions, the oldest ones, no revision from `floor` on can see. The newest version at or
-    /// before `floor` is kept, unless it is a deletion before `floor` (etcd
-    /// `server/storage/mvcc/key_index.go`, `doCompact`; a deletion at `floor` itself stays since 3.4.34).
+    /// Returns the number of oldest versions that are invisible at `floor` and later. The newest
+    /// version at or before `floor` is kept, unless it is a deletion before `floor` (etcd
+    /// `server/storage/mvcc/key_index.go`, `doCompact`; since 3.4.34 a deletion at `floor` itself
+    /// is kept).
     pub(crate) fn unseen_from(&self, floor: Revision) -> usize {
         let versions = self.versions();
         let after = versions.partition_point(|version| version.modified <= floor);
@@ -82,8 +84,8 @@ impl History {
         after - usize::from(is_kept)
     }
 
-    /// Forgets what no revision from `floor` on can see, telling each forgotten version. Gives whether
-    /// anything is left.
+    /// Removes the versions that are invisible at `floor` and later, calling `forgotten` for each.
+    /// Returns whether any version remains.
     pub(crate) fn trim(&mut self, floor: Revision, mut forgotten: impl FnMut(&Version)) -> bool {
         let versions = self.versions();
         let keep_from = self.unseen_from(floor);

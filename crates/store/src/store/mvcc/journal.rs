@@ -1,12 +1,13 @@
-//! All changes in order of revisions: what catch-up and compaction walk, so that
-//! neither has to visit keys that did not change.
+//! All changes in revision order. Watch catch-up and compaction iterate over this journal, so they
+//! never visit unchanged keys.
 
 use std::collections::VecDeque;
 
 use super::super::types::Revision;
 use super::Version;
 
-/// Changes in one chunk: a journal grows and shrinks by whole chunks and is never moved.
+/// The number of changes per chunk. The journal grows and shrinks by whole chunks and is never
+/// reallocated.
 const CHUNK: usize = 1024;
 
 /// All changes since the last compaction, that revision included.
@@ -16,12 +17,12 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Adds a change; revisions never go back.
+    /// Appends a change. Revisions must not decrease.
     pub(crate) fn push(&mut self, change: Version) {
         match self.chunks.back_mut() {
             Some(chunk) if chunk.len() < CHUNK => chunk.push_back(change),
             _ => {
-                // A full chunk that was partly popped would grow again: it starts a new one.
+                // Start a new chunk, because a full chunk that was partly popped would grow again.
                 let mut chunk = VecDeque::with_capacity(CHUNK);
                 chunk.push_back(change);
                 self.chunks.push_back(chunk);
@@ -29,12 +30,12 @@ impl Journal {
         }
     }
 
-    /// The oldest change.
+    /// Returns the oldest change.
     pub(crate) fn front(&self) -> Option<&Version> {
         self.chunks.front().and_then(VecDeque::front)
     }
 
-    /// Takes the oldest change off.
+    /// Removes and returns the oldest change.
     pub(crate) fn pop_front(&mut self) -> Option<Version> {
         let chunk = self.chunks.front_mut()?;
         let change = chunk.pop_front();
@@ -44,7 +45,7 @@ impl Journal {
         change
     }
 
-    /// The changes at and after `revision` without the first `skip` of them, oldest first.
+    /// Iterates over the changes at and after `revision`, oldest first, skipping the first `skip`.
     pub(crate) fn since(&self, revision: Revision, skip: usize) -> impl Iterator<Item = &Version> {
         let mut first = self
             .chunks

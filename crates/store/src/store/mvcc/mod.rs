@@ -1,9 +1,10 @@
-//! Multi-version store: every change of a key makes a version, and a reader sees one revision.
+//! The multi-version store: every change to a key creates a version, and each reader sees one
+//! revision.
 //!
-//! Pure memory: no lock, no clock, no disk; knows no Raft, protobuf or network. Reading order:
-//! `version`, `history` (the versions of one key), `journal` (which keys changed, in order), `range` and
-//! `write` (what a query sees, what a change does), `txn`, `validate`, `catchup` (events from
-//! history), `compact`, `restore`, `hash`.
+//! It is purely in memory, with no locks, clock or disk, and is independent of Raft, protobuf and
+//! the network. Suggested reading order: `version`, `history` (the versions of one key), `journal`
+//! (all changes in order), `range` and `write` (reads and writes), `txn`, `validate`, `catchup`
+//! (events from history), `compact`, `restore`, `hash`.
 
 mod catchup;
 mod compact;
@@ -35,7 +36,7 @@ use self::compact::Trim;
 use self::journal::Journal;
 use super::types::{KeyRange, Revision};
 
-/// What a version is counted for beside its key and value, in bytes: measured: what it takes in the
+/// The measured overhead of a version in bytes, in addition to its key and value: its share of the
 /// index, the journal and the allocator.
 const VERSION_OVERHEAD: u64 = 160;
 
@@ -47,37 +48,37 @@ pub(crate) struct Mvcc {
     revision: Revision,
     compact_revision: Revision,
     trim: Trim,
-    /// Bytes of all versions that are in memory.
+    /// The size of all versions in memory.
     bytes: u64,
-    /// Bytes of all versions that were ever written here.
+    /// The size of all versions ever written to this store.
     written_bytes: u64,
-    /// Bytes of the versions that the latest revision sees.
+    /// The size of the versions visible at the latest revision.
     live_bytes: u64,
-    /// Keys that the latest revision sees.
+    /// The number of keys at the latest revision.
     live_keys: u64,
-    /// What was done so far.
+    /// The operation counters.
     pub(crate) counts: Counts,
 }
 
-/// How much was done by commands, for metrics, as etcd counts it (`server/storage/mvcc/metrics_txn.go`).
+/// Operation counters for metrics, counted as in etcd (`server/storage/mvcc/metrics_txn.go`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Puts.
+    /// The number of puts.
     pub puts: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the keys and values in puts.
     pub put_bytes: u64,
-    /// Deletions, however many keys they met.
+    /// The number of delete operations, regardless of how many keys each matched.
     pub deletes: u64,
-    /// Reads.
+    /// The number of range reads.
     pub ranges: u64,
-    /// Revisions and reads that took more than one of these.
+    /// The number of transactions with more than one put, delete or read.
     pub txns: u64,
-    /// Versions that compactions forgot.
+    /// The number of versions removed by compaction.
     pub forgotten: u64,
 }
 
 impl Counts {
-    /// Adds what one transaction did.
+    /// Adds the counts of one transaction.
     fn add(&mut self, done: Self) {
         self.puts += done.puts;
         self.put_bytes += done.put_bytes;
@@ -88,7 +89,7 @@ impl Counts {
 }
 
 impl Mvcc {
-    /// An empty store at revision 1, never compacted.
+    /// Creates an empty, uncompacted store at revision 1.
     pub(crate) fn new() -> Self {
         Self {
             keys: BTreeMap::new(),
@@ -104,53 +105,53 @@ impl Mvcc {
         }
     }
 
-    /// The latest revision.
+    /// Returns the latest revision.
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// How many keys the latest revision sees.
+    /// Returns the number of keys at the latest revision.
     pub(crate) fn live_keys(&self) -> u64 {
         self.live_keys
     }
 
-    /// Lets revisions go on `by` further: those between do not exist.
+    /// Advances the revision by `by`. The skipped revisions do not exist.
     pub(crate) fn bump_revision(&mut self, by: Revision) {
         self.revision = self.revision.saturating_add(by.max(0));
     }
 
-    /// The revision of the last compaction, -1 when there was none.
+    /// Returns the revision of the last compaction, or -1 if there was none.
     pub(crate) fn compact_revision(&self) -> Revision {
         self.compact_revision
     }
 
-    /// Bytes of all versions, and of those that the latest revision sees.
+    /// Returns the size of all versions, and of those visible at the latest revision.
     pub(crate) fn size(&self) -> (u64, u64) {
         (self.bytes, self.live_bytes)
     }
 
-    /// Bytes of all versions that were ever written here, those that are gone too.
+    /// Returns the size of all versions ever written, including compacted ones.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
-    /// Counts a version that was written just now.
+    /// Adds a newly written version to the size counters.
     fn count_written(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.written_bytes += bytes;
     }
 
-    /// The versions of one key.
+    /// Returns the versions of one key.
     pub(crate) fn history(&self, key: &[u8]) -> Option<&History> {
         self.keys.get(key)
     }
 
-    /// The one key with its versions, to be changed.
+    /// Returns the stored key and mutable access to its versions.
     fn entry(&mut self, key: &[u8]) -> Option<(&Key, &mut History)> {
         self.keys.range_mut::<[u8], _>((Bound::Included(key), Bound::Included(key))).next()
     }
 
-    /// The versions of the keys in `range`, from `from` on when given, in order of keys.
+    /// Iterates in key order over the histories in `range`, starting at `from` if given.
     pub(crate) fn histories<'a>(
         &'a self,
         range: &KeyRange,
@@ -181,7 +182,7 @@ pub(crate) fn contains(range: &KeyRange, key: &[u8]) -> bool {
 
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// The bounds of a set of keys in etcd's encoding; `None` when it is empty.
+/// Converts a range in etcd's encoding to bounds. Returns `None` if the range is empty.
 fn bounds(range: &KeyRange) -> Option<Bounds<'_>> {
     let first = Bound::Included(range.key.as_ref());
     match range.end.as_ref() {
@@ -192,7 +193,7 @@ fn bounds(range: &KeyRange) -> Option<Bounds<'_>> {
     }
 }
 
-/// What a version counts for in [`Mvcc::size`].
+/// Returns the size of a version as counted by [`Mvcc::size`].
 fn weight(version: &Version) -> u64 {
     VERSION_OVERHEAD + version.key().len() as u64 + version.value().len() as u64
 }

@@ -1,4 +1,4 @@
-//! Reading: what a [`RangeQuery`] sees at one revision, in steps that a lock can be let go between.
+//! Executes a [`RangeQuery`] at one revision, in steps between which the lock can be released.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -10,7 +10,7 @@ use super::super::types::{
 };
 use super::{History, Key, Mvcc, Numbers};
 
-/// A query under way. It reads one revision whatever is written between its steps.
+/// A query in progress. It reads one revision, regardless of writes between its steps.
 pub(crate) struct Scan<'q> {
     query: Cow<'q, RangeQuery>,
     at: Revision,
@@ -19,13 +19,13 @@ pub(crate) struct Scan<'q> {
     kvs: Vec<KeyValue>,
     count: i64,
     matching: usize,
-    /// Pairs that are gathered, from the first key on, before they are ordered.
+    /// The maximum number of pairs to collect, in key order, before sorting.
     gather_max: usize,
 }
 
 impl<'q> Scan<'q> {
-    /// Begins to read. `head` is the latest revision as the caller sees it: inside a transaction
-    /// that has written it is one ahead of the store's.
+    /// Starts a scan. `head` is the latest revision from the caller's view, which is one ahead of
+    /// the store's inside a transaction that has written.
     pub(crate) fn new(
         query: Cow<'q, RangeQuery>,
         mvcc: &Mvcc,
@@ -42,12 +42,12 @@ impl<'q> Scan<'q> {
         Ok(Self { query, at, head, next: None, kvs: Vec::new(), count: 0, matching: 0, gather_max })
     }
 
-    /// The revision that it reads.
+    /// Returns the revision being read.
     pub(crate) fn revision(&self) -> Revision {
         self.at
     }
 
-    /// Visits up to `budget` keys. Gives whether it is done.
+    /// Visits up to `budget` keys. Returns whether the scan is complete.
     pub(crate) fn step(&mut self, mvcc: &Mvcc, budget: usize) -> bool {
         if self.query.range.end.is_empty() {
             if let Some(history) = mvcc.history(&self.query.range.key) {
@@ -84,17 +84,17 @@ impl<'q> Scan<'q> {
         }
     }
 
-    /// The pairs that were gathered since they were taken last.
+    /// Returns the pairs collected since they were last taken.
     pub(crate) fn gathered(&self) -> &[KeyValue] {
         &self.kvs
     }
 
-    /// Takes them, where their order is that of the index.
+    /// Takes the collected pairs. Valid only for queries in key order.
     pub(crate) fn take(&mut self) -> Vec<KeyValue> {
         std::mem::take(&mut self.kvs)
     }
 
-    /// The answer.
+    /// Sorts and truncates the pairs and returns the result.
     pub(crate) fn finish(mut self) -> RangeResult {
         let query = &*self.query;
         if !is_sorted(query) {
@@ -115,7 +115,7 @@ impl<'q> Scan<'q> {
     }
 }
 
-/// Runs a query in one go.
+/// Runs a query in a single step.
 pub(super) fn range(
     query: &RangeQuery,
     mvcc: &Mvcc,
@@ -130,8 +130,8 @@ fn limit(query: &RangeQuery) -> usize {
     usize::try_from(query.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
-/// How many pairs have to be gathered. Without an order but with a field to order by etcd cuts, to
-/// one more than the limit, before it orders, unless it filters as well (`rangeLimit` in
+/// Returns the number of pairs to collect. Given a sort target but no sort order or filter, etcd
+/// truncates to the limit plus one before sorting (`rangeLimit` in
 /// `server/etcdserver/txn/range.go`).
 fn gather_max(query: &RangeQuery) -> usize {
     let filters = [
@@ -149,7 +149,7 @@ fn gather_max(query: &RangeQuery) -> usize {
     }
 }
 
-/// Whether the order of the index is the order asked for.
+/// Returns whether the requested order is the index order.
 fn is_sorted(query: &RangeQuery) -> bool {
     query.target == SortTarget::Key && query.order != SortOrder::Descend
 }

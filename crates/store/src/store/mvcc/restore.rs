@@ -1,4 +1,4 @@
-//! A store from its versions.
+//! Rebuilds a store from its versions.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -7,33 +7,33 @@ use super::super::lease::Leases;
 use super::super::types::Revision;
 use super::{History, Key, Mvcc, Numbers, Version, weight};
 
-/// Why versions do not make a store.
+/// An inconsistency in the versions being restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Inconsistent {
-    /// A version is from after the store's revision.
+    /// A version is newer than the store's revision.
     #[error("revision {0} is later than that of the store")]
     Later(Revision),
-    /// Two versions claim the same place.
-    #[error("revision {0} is there twice")]
+    /// Two versions have the same revision and sub-revision.
+    #[error("revision {0} appears twice")]
     Twice(Revision),
     /// A key is attached to a lease that does not exist.
     #[error("a key is attached to lease {0:x}, which does not exist")]
     NoLease(i64),
 }
 
-/// Takes versions in, in any order; fastest in that of their keys, which snapshots have.
+/// Builds a store from versions in any order. Key order, which snapshots use, is fastest.
 #[derive(Debug, Default)]
 pub(crate) struct Restore {
-    /// The keys that came in rising order. They need no walk through an index, which is most of what a version
-    /// costs, and fill its nodes at the end.
+    /// The keys that arrived in ascending order. They skip the index lookup, which dominates the
+    /// cost per version, and are bulk-loaded at the end.
     rising: Vec<(Key, History)>,
-    /// All keys, once one came out of order.
+    /// All keys, once any key has arrived out of order.
     keys: BTreeMap<Key, History>,
     changes: Vec<Version>,
 }
 
 impl Restore {
-    /// Takes in one version of `key`.
+    /// Adds one version of `key`.
     pub(crate) fn add(&mut self, key: &[u8], numbers: Numbers, value: &[u8]) {
         let version = |key: &Key| Version::new(key.clone(), numbers, value);
         let is_above = self.rising.last().is_none_or(|(last, _)| **last < *key);
@@ -66,8 +66,8 @@ impl Restore {
         &mut self.keys
     }
 
-    /// The store at `revision`. Keys are attached to their leases. What the compaction forgot is
-    /// let go by [`Mvcc::trim`] as usual.
+    /// Builds the store at `revision` and attaches keys to their leases. Compacted versions are
+    /// freed later by [`Mvcc::trim`], as usual.
     pub(crate) fn finish(
         mut self,
         revision: Revision,
@@ -85,7 +85,8 @@ impl Restore {
                 return Err(Inconsistent::Twice(change.modified));
             }
             mvcc.bytes += weight(&change);
-            // From before the compaction, only what there is to trim.
+            // Changes before the compaction revision go into the journal only if they need
+            // trimming.
             let is_kept_alone = || matches!(mvcc.keys.get(change.key()), Some(History::One(version)) if !version.is_tombstone());
             if change.modified >= compact_revision || !is_kept_alone() {
                 mvcc.journal.push(change);
@@ -112,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys with the revisions of their versions, and what all weighs.
+    /// Restores the versions and returns each key and revision, and the size of the store.
     fn restored(versions: &[(u8, Revision)]) -> (Vec<(u8, Revision)>, (u64, u64)) {
         let mut restore = Restore::default();
         for &(key, modified) in versions {

@@ -1,7 +1,8 @@
-//! Transactions: conditions first, then checks, then changes, so that a refusal changes nothing.
+//! Transactions. Comparisons are evaluated first, then checks, then changes, so a rejected
+//! transaction changes nothing.
 //!
-//! All conditions of all levels are evaluated once, on the state before the transaction (etcd
-//! `server/etcdserver/txn/txn.go`, `compareToPath`).
+//! The comparisons of all nesting levels are evaluated once, against the state before the
+//! transaction (etcd `server/etcdserver/txn/txn.go`, `compareToPath`).
 
 use std::cmp::Ordering;
 
@@ -12,11 +13,11 @@ use super::super::types::{
 };
 use super::{Counts, History, Mvcc, Numbers, Writer, range};
 
-/// Which branch each transaction takes: the outer one first, nested ones as they are met.
+/// The branch that each transaction takes: the outer one first, then nested ones in order.
 struct Path(std::vec::IntoIter<bool>);
 
 impl Path {
-    /// Gives how many conditions were looked at, too.
+    /// Returns the branches taken and the number of comparisons evaluated.
     fn evaluate(mvcc: &Mvcc, txn: &Txn) -> (Vec<bool>, u64) {
         let (mut taken, mut looked_at) = (Vec::with_capacity(1), 0);
         evaluate(mvcc, txn, &mut taken, &mut looked_at);
@@ -42,7 +43,7 @@ fn evaluate(mvcc: &Mvcc, txn: &Txn, taken: &mut Vec<bool>, looked_at: &mut u64) 
     }
 }
 
-/// Runs a transaction that may write. Nothing is changed when it is refused.
+/// Runs a transaction that may write. A rejected transaction changes nothing.
 pub(crate) fn run(
     mvcc: &mut Mvcc,
     leases: &mut Leases,
@@ -50,7 +51,7 @@ pub(crate) fn run(
     record: bool,
 ) -> Result<(TxnOutcome, Vec<super::super::types::Event>), StoreError> {
     let (taken, ranges) = Path::evaluate(mvcc, txn);
-    // A condition is a read of its own to etcd.
+    // etcd counts each comparison as a read.
     mvcc.counts.add(Counts { ranges, ..Counts::default() });
     let path = || Path(taken.clone().into_iter());
     // In etcd's order (`applyTxn`): all puts, then all ranges.
@@ -68,7 +69,7 @@ pub(crate) fn run(
     Ok((outcome, writer.finish()))
 }
 
-/// Runs a transaction of which [`is_read_only`] holds. Gives how many reads it took, too.
+/// Runs a transaction that satisfies [`is_read_only`]. Also returns the number of reads.
 pub(crate) fn read(mvcc: &Mvcc, txn: &Txn) -> Result<(TxnOutcome, u64), StoreError> {
     let (taken, looked_at) = Path::evaluate(mvcc, txn);
     let (succeeded, ops) = Path(taken.into_iter()).branch(txn);
@@ -88,13 +89,13 @@ pub(crate) fn read(mvcc: &Mvcc, txn: &Txn) -> Result<(TxnOutcome, u64), StoreErr
     Ok((TxnOutcome { revision, succeeded, responses }, ranges))
 }
 
-/// Whether a transaction only reads, whichever branch it takes. One with a nested transaction
-/// counts as writing, as in etcd (`IsTxnReadonly`).
+/// Returns whether both branches of a transaction only read. As in etcd (`IsTxnReadonly`), a nested
+/// transaction counts as a write.
 pub(crate) fn is_read_only(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| matches!(op, TxnOp::Range(_)))
 }
 
-/// Whether a transaction puts anything in any branch: what a store without space refuses.
+/// Returns whether any branch of a transaction has a put, which a full store rejects.
 pub(crate) fn puts_anything(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         TxnOp::Put(_) => true,
@@ -103,13 +104,15 @@ pub(crate) fn puts_anything(txn: &Txn) -> bool {
     })
 }
 
-/// Whether `put` can be made: its lease exists, and its key does if it keeps value or lease.
+/// Checks that the lease of `put` exists, and that its key exists if it keeps the current value or
+/// lease.
 pub(crate) fn check_put(mvcc: &Mvcc, leases: &Leases, put: &Put) -> Result<(), StoreError> {
     check_lease(leases, put)?;
     check_key(mvcc, put)
 }
 
-/// As [`check_put`]; inside a transaction etcd looks for the key first (`checkRequestPut`).
+/// Like [`check_put`], but checks the key first, as etcd does inside a transaction
+/// (`checkRequestPut`).
 fn check_inner_put(mvcc: &Mvcc, leases: &Leases, put: &Put) -> Result<(), StoreError> {
     check_key(mvcc, put)?;
     check_lease(leases, put)
@@ -130,8 +133,8 @@ fn check_key(mvcc: &Mvcc, put: &Put) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Inside a transaction a negative revision is not "now", as elsewhere, but one before the last
-/// compaction (etcd `checkRequestRange`).
+/// Checks the revision of a range inside a transaction. Here a negative revision counts as
+/// compacted instead of meaning the latest (etcd `checkRequestRange`).
 fn check_inner_range(mvcc: &Mvcc, query: &RangeQuery) -> Result<(), StoreError> {
     if query.revision > mvcc.revision() {
         Err(StoreError::FutureRevision)
@@ -142,7 +145,7 @@ fn check_inner_range(mvcc: &Mvcc, query: &RangeQuery) -> Result<(), StoreError> 
     }
 }
 
-/// Asks `each` about every operation of the branches that are taken, up to the first refusal.
+/// Calls `each` for every operation in the branches taken, stopping at the first error.
 fn check(
     txn: &Txn,
     path: &mut Path,
@@ -158,8 +161,8 @@ fn check(
     Ok(())
 }
 
-/// Runs the branch. A nested answer has revision 0: etcd fills in the outer header only. The only
-/// error, a range that is refused, was ruled out by [`check`].
+/// Runs the chosen branch. A nested response has revision 0, because etcd fills in only the outer
+/// header. The only possible error, an invalid range, was ruled out by [`check`].
 fn execute(writer: &mut Writer<'_>, txn: &Txn, path: &mut Path) -> Result<TxnOutcome, StoreError> {
     let (succeeded, ops) = path.branch(txn);
     let mut responses = Vec::with_capacity(ops.len());
@@ -174,8 +177,8 @@ fn execute(writer: &mut Writer<'_>, txn: &Txn, path: &mut Path) -> Result<TxnOut
     Ok(TxnOutcome { revision: 0, succeeded, responses })
 }
 
-/// Whether all keys of the range meet the condition. When there are none, a condition on the value
-/// fails and any other compares with zero.
+/// Returns whether all keys in the range satisfy the comparison. If there are no keys, a value
+/// comparison fails and any other compares against zero.
 fn holds(mvcc: &Mvcc, compare: &Compare) -> bool {
     let mut any = false;
     for (_, history) in mvcc.histories(&compare.range, None) {

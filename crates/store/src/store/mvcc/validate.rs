@@ -1,4 +1,4 @@
-//! Whether a transaction changes a key twice: refused before it is proposed (etcd
+//! Rejects transactions that change a key twice, before they are proposed (etcd
 //! `server/etcdserver/api/v3rpc/key.go`, `checkIntervals`).
 
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::super::types::{KeyRange, StoreError, Txn, TxnOp};
 use super::contains;
 
-/// What a list of operations puts and deletes.
+/// The keys that a list of operations puts and deletes.
 #[derive(Default)]
 struct Changes<'t> {
     puts: BTreeSet<&'t [u8]>,
@@ -14,8 +14,8 @@ struct Changes<'t> {
 }
 
 impl<'t> Changes<'t> {
-    /// Adds a put that must not meet what is there, `except` for the keys of the other branch of
-    /// the same transaction, of which only one is run.
+    /// Records a put, or fails if it conflicts with an earlier change. `except` holds the puts of
+    /// the other branch of the same transaction, which cannot conflict.
     fn put(&mut self, key: &'t [u8], except: Option<&BTreeSet<&[u8]>>) -> Result<(), StoreError> {
         let again = !self.puts.insert(key) && !except.is_some_and(|other| other.contains(key));
         if again || self.deletes.iter().any(|range| contains(range, key)) {
@@ -25,12 +25,12 @@ impl<'t> Changes<'t> {
     }
 }
 
-/// Refuses a transaction, [`StoreError::DuplicateKey`], in which one branch puts a key twice, or
-/// puts and deletes it, nested transactions included. A key may be put in both branches.
+/// Returns [`StoreError::DuplicateKey`] if one branch puts a key twice, or both puts and deletes
+/// it, including in nested transactions. A key may be put in both branches.
 ///
-/// As in etcd, two cases are let through, and then run in order: a nested put before a delete in a
-/// *later* nested transaction, and a delete of everything from a key on (its end, `"\0"`, is taken
-/// literally there, which makes it an empty interval).
+/// As in etcd, two cases are accepted and run in order: a nested put followed by a delete in a
+/// *later* nested transaction, and an open-ended delete (etcd takes its end `"\0"` literally, which
+/// makes the interval empty).
 pub fn validate(txn: &Txn) -> Result<(), StoreError> {
     changes(&txn.success)?;
     changes(&txn.failure)?;

@@ -1,5 +1,5 @@
-//! Keys and versions: each is one word, and one piece of memory behind it which the index, the journal,
-//! answers and events share. Most memory of a member is here.
+//! Keys and versions. Each is a one-word handle to a single allocation that the index, journal,
+//! responses and events share. These account for most of a member's memory.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -20,7 +20,7 @@ impl Key {
         Self(ThinArc::from_header_and_slice((), key))
     }
 
-    /// For answers; not copied.
+    /// Returns the key as `Bytes`, without copying.
     pub fn to_bytes(&self) -> Bytes {
         Bytes::from_owner(self.clone())
     }
@@ -72,49 +72,49 @@ impl fmt::Debug for Key {
     }
 }
 
-/// What a version says beside key and value.
+/// The metadata of a version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Numbers {
     /// Revision of the change.
     pub modified: Revision,
-    /// Which change of its revision it is, from 0.
+    /// The position of the change within its revision, starting at 0.
     pub sub: u32,
     /// Revision of the put that created this generation; 0 on a deletion.
     pub created: Revision,
     /// Number of puts in this generation, from 1; 0 on a deletion.
     pub number: i64,
-    /// The lease it is attached to, or 0.
+    /// The attached lease, or 0.
     pub lease: LeaseId,
 }
 
 impl Numbers {
-    /// Those of a deletion.
+    /// Creates the metadata of a deletion.
     pub fn tombstone(modified: Revision, sub: u32) -> Self {
         Self { modified, sub, ..Self::default() }
     }
 
-    /// Whether it is a deletion.
+    /// Returns whether the version is a deletion.
     pub fn is_tombstone(&self) -> bool {
         self.number == 0
     }
 
-    /// Where it stands in the order of all changes.
+    /// Returns the revision and sub-revision, which order all changes.
     pub(crate) fn place(&self) -> (Revision, u32) {
         (self.modified, self.sub)
     }
 }
 
-/// One change of a key: what it held from then on.
+/// One version of a key: its value and metadata after a change.
 #[derive(Clone)]
 pub struct Version(ThinArc<(Numbers, Key), u8>);
 
 impl Version {
-    /// With a copy of `value`, since the buffer that it comes from is larger and would live as long.
+    /// Creates a version. `value` is copied so that its larger source buffer is not kept alive.
     pub(crate) fn new(key: Key, numbers: Numbers, value: &[u8]) -> Self {
         Self(ThinArc::from_header_and_slice((numbers, key), value))
     }
 
-    /// What it is a version of.
+    /// Returns the key of this version.
     pub fn key(&self) -> &Key {
         &self.0.header.header.1
     }
@@ -123,17 +123,17 @@ impl Version {
         &self.0.slice
     }
 
-    /// The value for answers; not copied.
+    /// Returns the value as `Bytes`, without copying.
     pub(crate) fn value_bytes(&self) -> Bytes {
         if self.value().is_empty() { Bytes::new() } else { Bytes::from_owner(Value(self.clone())) }
     }
 
-    /// The pair as clients see it; shares the bytes.
+    /// Returns the key-value pair for clients, without copying.
     pub fn to_pair(&self) -> KeyValue {
         self.pair_with(self.value_bytes())
     }
 
-    /// The pair without its value.
+    /// Returns the key-value pair with an empty value.
     pub(crate) fn to_bare_pair(&self) -> KeyValue {
         self.pair_with(Bytes::new())
     }

@@ -1,4 +1,4 @@
-//! Writing: the changes of one revision, with their effect on leases and the events they make.
+//! Writes the changes of one revision, updating leases and producing events.
 
 use super::super::lease::Leases;
 use super::super::types::{
@@ -8,7 +8,7 @@ use super::super::types::{
 use super::catchup::event;
 use super::{Counts, History, Key, Mvcc, Numbers, Version, range, weight};
 
-/// The writing of one revision. All checks were made before: nothing here can fail.
+/// Writes one revision. All checks have already passed, so writes cannot fail.
 pub(crate) struct Writer<'a> {
     mvcc: &'a mut Mvcc,
     leases: &'a mut Leases,
@@ -19,35 +19,36 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Begins a revision. `record` asks for the events it makes.
+    /// Starts a revision. Events are collected if `record` is set.
     pub(crate) fn new(mvcc: &'a mut Mvcc, leases: &'a mut Leases, record: bool) -> Self {
         let begin = mvcc.revision;
         let events = record.then(Vec::new);
         Self { mvcc, leases, begin, changes: 0, events, done: Counts::default() }
     }
 
-    /// The revision as it stands: one ahead of where it began as soon as something changed.
+    /// Returns the current revision, which is one past the starting revision once anything has
+    /// changed.
     pub(crate) fn revision(&self) -> Revision {
         self.begin + i64::from(self.changes > 0)
     }
 
-    /// Ends the revision: the store moves on if something changed. Gives the events in order.
+    /// Ends the revision, advancing the store if anything changed. Returns the events in order.
     pub(crate) fn finish(self) -> Vec<Event> {
         self.mvcc.revision = self.revision();
         self.mvcc.counts.add(self.done);
         self.events.unwrap_or_default()
     }
 
-    /// Reads, seeing what was written so far.
+    /// Reads a range, including the writes made so far.
     pub(crate) fn range(&mut self, query: &RangeQuery) -> Result<RangeResult, StoreError> {
         self.done.ranges += 1;
         range::range(query, self.mvcc, self.revision())
     }
 
-    /// Writes a key. With `ignore_value` or `ignore_lease` on a key that is not there (which is
-    /// refused before) the value is empty and the lease none.
+    /// Writes a key. With `ignore_value` or `ignore_lease` on a missing key, which earlier checks
+    /// reject, the value is empty and there is no lease.
     pub(crate) fn put(&mut self, put: &Put) -> PutOutcome {
-        // A walk through the index is most of what a put costs here.
+        // The index lookup dominates the cost of a put, so skip it unless needed.
         let needs_current = put.ignore_value || put.ignore_lease || put.prev_kv;
         let history = needs_current.then(|| self.mvcc.history(&put.key)).flatten();
         let current = history.and_then(History::latest).cloned();
@@ -109,7 +110,7 @@ impl<'a> Writer<'a> {
         self.changed(version);
     }
 
-    /// Deletes the keys of a range that exist now.
+    /// Deletes all existing keys in a range.
     pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> DeleteOutcome {
         self.done.deletes += 1;
         let mut keys = Vec::new();
@@ -129,7 +130,7 @@ impl<'a> Writer<'a> {
         DeleteOutcome { revision: self.revision(), deleted, prev_kvs }
     }
 
-    /// Deletes one key; nothing happens when it does not exist.
+    /// Deletes one key, if it exists.
     pub(crate) fn delete_key(&mut self, key: &[u8]) {
         self.done.deletes += 1;
         self.delete(key);

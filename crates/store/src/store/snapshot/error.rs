@@ -1,34 +1,34 @@
-//! Why a snapshot file cannot be written or read.
+//! Errors from reading or writing snapshot files.
 
 use std::io;
 use std::path::PathBuf;
 
-/// An error of a snapshot file.
+/// A failure to read or write a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The operating system refused.
+    /// An I/O error.
     #[error("cannot {action} snapshot {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Something has the name already; a snapshot never replaces another file.
+    /// The path already exists. A snapshot never replaces another file.
     #[error("snapshot {} exists already: choose another name or remove it", path.display())]
     Exists {
         /// The file.
         path: PathBuf,
     },
-    /// It does not begin as a snapshot does.
+    /// The file does not start with a snapshot header.
     #[error("{} is not a snapshot of k3sup-rs: {reason}", path.display())]
     NotASnapshot {
         /// The file.
         path: PathBuf,
-        /// How it shows.
+        /// The reason why the file was rejected.
         reason: &'static str,
     },
     /// Written by a newer version of the program.
@@ -39,27 +39,27 @@ pub enum SnapshotError {
     NewerFormat {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The format version of the file.
         found: u32,
-        /// The newest format known here.
+        /// The newest supported format version.
         known: u32,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error("snapshot {} is damaged: {reason}; use another one", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// How it shows.
+        /// A description of the corruption.
         reason: String,
     },
-    /// A record or the membership is larger than a snapshot takes.
+    /// A record or the membership exceeds the size limit.
     #[error("snapshot: {what} has {bytes} bytes, the limit is {limit}")]
     TooLarge {
-        /// Which.
+        /// The item that is too large.
         what: &'static str,
-        /// Its size.
+        /// The size of the item in bytes.
         bytes: usize,
-        /// The largest size.
+        /// The size limit in bytes.
         limit: usize,
     },
 }
@@ -74,7 +74,7 @@ impl SnapshotError {
         move |source| Self::Io { action, path, source }
     }
 
-    /// Something that does not fit together.
+    /// Creates an error for a corrupt file.
     pub(super) fn damaged(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
         Self::Damaged { path: path.into(), reason: reason.into() }
     }

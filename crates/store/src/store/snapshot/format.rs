@@ -1,4 +1,4 @@
-//! The fixed parts of a snapshot file: what stands before and after its records. Pure.
+//! The header and footer of a snapshot file. Performs no I/O.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -6,28 +6,29 @@ use super::SnapshotHeader;
 
 /// First bytes of every snapshot.
 pub(super) const MAGIC: [u8; 8] = *b"k3supSNP";
-/// The format written here, and the newest that can be read.
+/// The format version that is written, and the newest that can be read.
 pub(super) const FORMAT: u32 = 1;
-/// Magic, format and the header's length.
+/// The size of the magic, format version and header length.
 pub(super) const PREFIX_BYTES: usize = 16;
-/// The header without the membership.
+/// The size of the header without the membership.
 const HEADER_FIXED_BYTES: usize = 40;
-/// Largest membership.
+/// The maximum size of the membership.
 pub(super) const MEMBERSHIP_BYTES_MAX: usize = 1024 * 1024;
-/// Largest header.
+/// The maximum size of the header.
 pub(super) const HEADER_BYTES_MAX: usize = HEADER_FIXED_BYTES + MEMBERSHIP_BYTES_MAX;
-/// Three numbers, see [`Footer`].
+/// The size of the three integers in a [`Footer`].
 pub(super) const FOOTER_BYTES: usize = 24;
-/// The trailing SHA-256.
+/// The size of the trailing SHA-256.
 pub(super) const HASH_BYTES: usize = 32;
-/// etcd's tools take a snapshot for one with a trailing hash when its size is 32 more than a
-/// multiple of this (etcd `etcdutl/snapshot/v3_snapshot.go`), so it is padded to that.
+/// The file alignment. etcd's tools detect a trailing hash by a file size that is 32 more than a
+/// multiple of this value (etcd `etcdutl/snapshot/v3_snapshot.go`), so the file is padded
+/// accordingly.
 pub(super) const ALIGN: u64 = 512;
-/// A snapshot never holds more than so many bytes of records per byte of file; the writer pads to
-/// keep to it. So a small file cannot cost much memory or time, whatever it says.
+/// The maximum ratio of record bytes to file bytes; the writer pads the file to stay within it.
+/// This bounds the memory and time that a small, malicious file can cost.
 pub(super) const RATIO_MAX: u64 = 1000;
 
-/// What stands between the compressed records and the hash.
+/// The footer between the compressed records and the hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Footer {
     /// Number of records.
@@ -56,14 +57,14 @@ impl Footer {
     }
 }
 
-/// Padding after the compressed stream, which ends at `offset`.
+/// Returns the size of the padding after a compressed stream that ends at `offset`.
 pub(super) fn padding(offset: u64, record_bytes: u64) -> u64 {
     let footer = FOOTER_BYTES as u64;
     let least = (offset + footer).max(record_bytes.div_ceil(RATIO_MAX));
     least.next_multiple_of(ALIGN) - footer - offset
 }
 
-/// Everything before the compressed stream.
+/// Encodes everything that precedes the compressed stream.
 pub(super) fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
     out.put_slice(&MAGIC);
@@ -80,7 +81,7 @@ pub(super) fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
     out
 }
 
-/// What follows the prefix.
+/// Decodes the header that follows the prefix.
 pub(super) fn decode_header(mut bytes: &[u8]) -> Option<SnapshotHeader> {
     (bytes.len() >= HEADER_FIXED_BYTES).then(|| SnapshotHeader {
         cluster_id: bytes.get_u64_le(),

@@ -1,12 +1,12 @@
-//! The snapshot file: the whole state of the store at one revision, in one file.
+//! The snapshot file, which holds the full state of the store at one revision.
 //!
-//! The same file installs a follower that lags, is what a person saves, and what a restore reads.
-//! Knows nothing of what is in a record: records are opaque bytes in an order that the state machine
-//! gives and takes. Memory is bounded both ways, whatever a file says of itself.
+//! The same format is used to catch up a lagging follower, for user backups and for restores.
+//! Records are opaque bytes, in the order that the state machine produces and consumes. Memory use
+//! is bounded for both reading and writing, regardless of the sizes a file declares.
 //!
-//! A file is written as `<name>.part`, synced, read back and verified, and only then gets its name,
-//! which never replaces another file. All of it is hashed before the first record is handed out.
-//! docs/storage.md has the format.
+//! A file is written as `<name>.part`, synced, read back and verified, and only then renamed, never
+//! replacing another file. A reader verifies the hash of the whole file before it returns the first
+//! record. docs/storage.md describes the format.
 
 mod error;
 mod format;
@@ -23,30 +23,31 @@ pub use write::{SnapshotEncoder, SnapshotWriter};
 
 use crate::store::types::{ClusterId, Revision};
 
-/// Largest record, in bytes.
+/// The maximum size of a record in bytes.
 pub const RECORD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What a snapshot says of itself before its records.
+/// The metadata that precedes the records of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotHeader {
-    /// The cluster it was taken of.
+    /// The cluster from which the snapshot was taken.
     pub cluster_id: ClusterId,
     /// The store's revision.
     pub revision: Revision,
-    /// The last log entry in it: its index.
+    /// The index of the last included log entry.
     pub applied_index: u64,
-    /// Its term.
+    /// The term of the last included log entry.
     pub term: u64,
-    /// When it was taken: milliseconds since 1970 UTC, by the clock of the member that took it.
+    /// The creation time in milliseconds since the Unix epoch, by the clock of the member that took
+    /// the snapshot.
     pub created_unix_ms: i64,
     /// Raft's membership, opaque here; at most 1 MiB.
     pub membership: Bytes,
 }
 
-/// What is known of a snapshot file that was read to its end.
+/// The metadata of a fully read snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Its header.
+    /// The header of the snapshot.
     pub header: SnapshotHeader,
     /// Number of records.
     pub records: u64,
@@ -54,6 +55,6 @@ pub struct SnapshotInfo {
     pub record_bytes: u64,
     /// Size of the file in bytes.
     pub file_bytes: u64,
-    /// SHA-256 of all but the last 32 bytes, which hold it.
+    /// The SHA-256 of the file, excluding the last 32 bytes, in which it is stored.
     pub sha256: [u8; 32],
 }

@@ -15,15 +15,15 @@ use super::format::{
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
 use crate::digest::Sha256;
 
-/// Largest window that the decompressor may be made to keep: 2^23 bytes. The writer's is smaller.
+/// Limits the decompressor's window to 2^23 bytes. The writer uses a smaller one.
 const WINDOW_LOG_MAX: u32 = 23;
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Footer and hash.
+/// The combined size of the footer and the hash.
 const TRAILER_BYTES: u64 = (FOOTER_BYTES + HASH_BYTES) as u64;
 
-/// A part of a file, read by position: the file's own cursor is left alone.
+/// A byte range of a file, read by offset without moving the file's cursor.
 struct Section<F> {
     file: F,
     at: u64,
@@ -40,35 +40,34 @@ impl<F: Borrow<File>> Read for Section<F> {
     }
 }
 
-/// Reads a whole snapshot file and checks all of it: the hash, and that it holds just the records
-/// that it says.
+/// Reads a whole snapshot file and verifies its hash, and that its records match the footer.
 pub fn verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let file = File::open(path).map_err(SnapshotError::io("open", path))?;
     verify_file(&file, path)
 }
 
-/// As [`verify`], of an open file; `path` is for messages.
+/// Like [`verify`], for an open file. `path` is used in error messages.
 pub fn verify_file(file: &File, path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut reader = SnapshotReader::over(file, path)?;
     while reader.next_record()?.is_some() {}
     Ok(reader.info)
 }
 
-/// Hands out the records of a snapshot file, whose hash is checked before the first. An iterator
-/// over [`Bytes`]; after an error it ends.
+/// An iterator over the records of a snapshot file, as [`Bytes`]. The hash is verified before the
+/// first record, and iteration ends after an error.
 pub struct SnapshotReader<F: Borrow<File> = File> {
     /// Buffered: a call to zstd costs more than a small record does.
     stream: BufReader<zstd::Decoder<'static, BufReader<Section<F>>>>,
     info: SnapshotInfo,
     path: PathBuf,
-    /// What is still to come, as the file says.
+    /// The number of records and, below, bytes that remain according to the footer.
     records_left: u64,
     bytes_left: u64,
     done: bool,
 }
 
 impl SnapshotReader {
-    /// Opens a file and hashes all of it.
+    /// Opens a file and verifies its hash.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
         let file = File::open(path).map_err(SnapshotError::io("open", path))?;
         Self::over(file, path)
@@ -76,7 +75,8 @@ impl SnapshotReader {
 }
 
 impl<F: Borrow<File>> SnapshotReader<F> {
-    /// Reads an open file after hashing all of it; `path` is for messages.
+    /// Creates a reader for an open file after verifying its hash. `path` is used in error
+    /// messages.
     pub fn over(file: F, path: &Path) -> Result<Self, SnapshotError> {
         let (info, stream_start, footer) = read_frame(file.borrow(), path)?;
         let section = Section { file, at: stream_start, end: stream_start + footer.stream_bytes };
@@ -94,13 +94,13 @@ impl<F: Borrow<File>> SnapshotReader<F> {
         })
     }
 
-    /// What the file says of itself. Its hash is right; that it holds so many records is known
-    /// once all were read.
+    /// Returns the file's metadata. The hash is already verified; the record count is verified only
+    /// after all records are read.
     pub fn info(&self) -> &SnapshotInfo {
         &self.info
     }
 
-    /// The next record; `None` when all that the file says it holds, and no more, were handed out.
+    /// Returns the next record, or `None` once exactly the declared records have been read.
     pub fn next_record(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         if self.done {
             return Ok(None);
@@ -120,7 +120,7 @@ impl<F: Borrow<File>> SnapshotReader<F> {
         let len = u32::from_le_bytes(prefix);
         let size = usize::try_from(len).unwrap_or(usize::MAX);
         if size > RECORD_BYTES_MAX {
-            return Err(self.damaged("a record is larger than any can be"));
+            return Err(self.damaged("a record exceeds the maximum size"));
         }
         self.take(u64::from(len))?;
         let mut record = vec![0; size];
@@ -129,11 +129,11 @@ impl<F: Borrow<File>> SnapshotReader<F> {
         Ok(Some(record.into()))
     }
 
-    /// Accounts for `bytes` more, before memory is taken for them.
+    /// Deducts `bytes` from the declared size before memory is allocated for them.
     fn take(&mut self, bytes: u64) -> Result<(), SnapshotError> {
         match self.bytes_left.checked_sub(bytes) {
             Some(left) => self.bytes_left = left,
-            None => return Err(self.damaged("it holds more than it says")),
+            None => return Err(self.damaged("it contains more data than its footer declares")),
         }
         Ok(())
     }
@@ -142,10 +142,10 @@ impl<F: Borrow<File>> SnapshotReader<F> {
         let mut more = [0];
         let read = self.stream.read(&mut more).map_err(|error| self.cut(&error))?;
         if read != 0 {
-            return Err(self.damaged("it holds more than it says"));
+            return Err(self.damaged("it contains more data than its footer declares"));
         }
         if self.bytes_left != 0 {
-            return Err(self.damaged("it holds less than it says"));
+            return Err(self.damaged("it contains less data than its footer declares"));
         }
         Ok(())
     }
@@ -167,14 +167,14 @@ impl<F: Borrow<File>> Iterator for SnapshotReader<F> {
     }
 }
 
-/// What a snapshot file says of itself, without its hash being checked: to be shown, not to be
-/// believed. `path` is for messages.
+/// Reads the header without verifying the hash, so the result is suitable only for display. `path`
+/// is used in error messages.
 pub fn peek(file: &File, path: &Path) -> Result<SnapshotHeader, SnapshotError> {
     let (file_bytes, format, header_bytes) = read_prefix(file, path)?;
     read_header(file, path, file_bytes, format, header_bytes)
 }
 
-/// Length of the file, its format, and the length of its header.
+/// Returns the length of the snapshot, its format version and the length of its header.
 fn read_prefix(file: &File, path: &Path) -> Result<(u64, u32, u32), SnapshotError> {
     let io = |error| SnapshotError::io("read", path)(error);
     let file_bytes = file.metadata().map_err(io)?.len();
@@ -187,7 +187,7 @@ fn read_prefix(file: &File, path: &Path) -> Result<(u64, u32, u32), SnapshotErro
     file.read_exact_at(&mut prefix, 0).map_err(io)?;
     let (magic, numbers) = prefix.split_at(MAGIC.len());
     if magic != MAGIC {
-        let reason = "it does not begin as one";
+        let reason = "it does not start with the snapshot signature";
         return Err(SnapshotError::NotASnapshot { path: path.to_owned(), reason });
     }
     let (format, header_bytes) = split_numbers(numbers).ok_or_else(short)?;
@@ -198,9 +198,9 @@ fn read_prefix(file: &File, path: &Path) -> Result<(u64, u32, u32), SnapshotErro
     Ok((file_bytes, format, header_bytes))
 }
 
-/// The length of the snapshot in a file that `etcdctl snapshot save` wrote: it filled it with zeros up
-/// to a multiple of [`ALIGN`], and a SHA-256 of both follows. No snapshot itself ends so: its footer
-/// stands where these zeros do.
+/// Returns the length of the snapshot inside a file written by `etcdctl snapshot save`, which has
+/// zero padding up to a multiple of [`ALIGN`] and then a SHA-256 of both. A bare snapshot cannot
+/// end that way, because its footer is where the zeros would be.
 fn unwrapped(file: &File, file_bytes: u64) -> io::Result<u64> {
     let Some(inner) = file_bytes.checked_sub(ALIGN).filter(|inner| *inner >= TRAILER_BYTES) else {
         return Ok(file_bytes);
@@ -227,7 +227,7 @@ fn read_header(
     let stream_start = PREFIX_BYTES as u64 + u64::from(header_bytes);
     let header_len = usize::try_from(header_bytes).unwrap_or(usize::MAX);
     if header_len > HEADER_BYTES_MAX || stream_start + TRAILER_BYTES > file_bytes {
-        return Err(SnapshotError::damaged(path, "its header is longer than any can be"));
+        return Err(SnapshotError::damaged(path, "its header length is invalid"));
     }
     let mut header = vec![0; header_len];
     file.read_exact_at(&mut header, PREFIX_BYTES as u64)
@@ -235,7 +235,8 @@ fn read_header(
     decode_header(&header).ok_or_else(|| SnapshotError::damaged(path, "its header cannot be read"))
 }
 
-/// Reads and checks all but the records. Gives also where the compressed stream begins.
+/// Reads and verifies everything except the records. Also returns the offset of the compressed
+/// stream.
 fn read_frame(file: &File, path: &Path) -> Result<(SnapshotInfo, u64, Footer), SnapshotError> {
     let io = |error| SnapshotError::io("read", path)(error);
     let (file_bytes, format, header_bytes) = read_prefix(file, path)?;
@@ -244,7 +245,7 @@ fn read_frame(file: &File, path: &Path) -> Result<(SnapshotInfo, u64, Footer), S
         check_hash(file, path, whole)?;
     }
     let sha256 = check_hash(file, path, file_bytes)?;
-    // Only a file that is whole is believed what it says of itself.
+    // Trust the header only after the hash is verified.
     let header = read_header(file, path, file_bytes, format, header_bytes)?;
     let stream_start = PREFIX_BYTES as u64 + u64::from(header_bytes);
     let mut footer = [0; FOOTER_BYTES];
@@ -252,10 +253,10 @@ fn read_frame(file: &File, path: &Path) -> Result<(SnapshotInfo, u64, Footer), S
     let footer =
         Footer::decode(&footer).ok_or_else(|| SnapshotError::damaged(path, "it is cut off"))?;
     if footer.stream_bytes > file_bytes - TRAILER_BYTES - stream_start {
-        return Err(SnapshotError::damaged(path, "it says that it is longer than it is"));
+        return Err(SnapshotError::damaged(path, "its declared stream length exceeds the file size"));
     }
     if footer.record_bytes.div_ceil(RATIO_MAX) > file_bytes {
-        return Err(SnapshotError::damaged(path, "it says that it holds more than it can"));
+        return Err(SnapshotError::damaged(path, "its declared data size exceeds the maximum compression ratio"));
     }
     let Footer { records, record_bytes, .. } = footer;
     let info = SnapshotInfo { header, records, record_bytes, file_bytes, sha256 };
@@ -274,7 +275,7 @@ fn check_hash(file: &File, path: &Path, file_bytes: u64) -> Result<[u8; 32], Sna
     let mut expected = [0; HASH_BYTES];
     file.read_exact_at(&mut expected, covered).map_err(SnapshotError::io("read", path))?;
     if section.at != covered || found != expected {
-        return Err(SnapshotError::damaged(path, "its SHA-256 is not the one at its end"));
+        return Err(SnapshotError::damaged(path, "its SHA-256 does not match the stored checksum"));
     }
     Ok(expected)
 }

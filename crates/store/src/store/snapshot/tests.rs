@@ -38,7 +38,7 @@ fn some_records() -> Vec<Vec<u8>> {
     (0..50u8).map(|at| vec![at; usize::from(at) * 13]).collect()
 }
 
-/// Puts a right hash at the end of what was changed on purpose.
+/// Recomputes the trailing hash of deliberately modified content.
 fn rehash(content: &mut Vec<u8>) {
     content.truncate(content.len() - 32);
     let hash = Sha256::digest(&content);
@@ -95,7 +95,7 @@ fn nothing_is_replaced_and_no_link_followed() {
         let refused = SnapshotWriter::create(taken, header()).err().unwrap();
         assert!(matches!(refused, SnapshotError::Exists { .. }), "{refused}");
     }
-    // The name is taken while it is being written.
+    // Another file takes the name during the write.
     let mut writer = SnapshotWriter::create(&path, header()).unwrap();
     writer.record(b"one").unwrap();
     std::os::unix::fs::symlink(&victim, &path).unwrap();
@@ -153,7 +153,7 @@ fn another_format_and_another_file_are_named() {
     }
 }
 
-/// Changes one of the footer's numbers: 0 records, 1 bytes, 2 stream bytes.
+/// Changes one footer field: 0 is records, 1 is record bytes, 2 is stream bytes.
 fn with_footer(path: &Path, number: usize, value: u64) -> Vec<u8> {
     let mut content = std::fs::read(path).unwrap();
     let at = content.len() - 32 - 24 + number * 8;
@@ -186,10 +186,10 @@ fn it_must_hold_just_what_it_says() {
 #[test]
 fn a_small_file_cannot_hold_much() {
     let (_home, path) = home();
-    // What compresses best is padded, so that every file stands by the ratio.
+    // Highly compressible data is padded, so that every file stays within the ratio.
     let info = write(&path, &vec![vec![0; 1 << 20]; 64]);
     assert!(info.record_bytes <= info.file_bytes * format::RATIO_MAX);
-    // The padding cut away, and the rest made consistent: a bomb.
+    // Remove the padding and fix up the rest to make a decompression bomb.
     let content = std::fs::read(&path).unwrap();
     let stream = u64::from_le_bytes(content[content.len() - 40..][..8].try_into().unwrap());
     let start = 16 + 40 + header().membership.len();
@@ -199,7 +199,7 @@ fn a_small_file_cannot_hold_much() {
     rehash(&mut bomb);
     std::fs::write(&path, &bomb).unwrap();
     let error = verify(&path).unwrap_err();
-    assert!(error.to_string().contains("holds more than it can"), "{error}");
+    assert!(error.to_string().contains("maximum compression ratio"), "{error}");
 }
 
 #[test]

@@ -12,10 +12,10 @@ use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
 use crate::digest::Sha256;
 use crate::store::fs::{create_private_file, parent, sync_dir};
 
-/// Fast rather than small: the log is purged only when this is done.
+/// Favours speed over size, because the log is purged only after the snapshot is written.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// Hashes and counts what passes through.
+/// A writer that hashes and counts the bytes passing through it.
 struct Hashing<W> {
     inner: W,
     hash: Sha256,
@@ -35,7 +35,7 @@ impl<W: Write> Write for Hashing<W> {
     }
 }
 
-/// Writes the bytes of a snapshot into anything. [`SnapshotWriter`] makes a file of it.
+/// Encodes a snapshot into any writer. [`SnapshotWriter`] uses it to write a file.
 pub struct SnapshotEncoder<W: Write> {
     stream: zstd::Encoder<'static, Hashing<W>>,
     header: SnapshotHeader,
@@ -45,7 +45,7 @@ pub struct SnapshotEncoder<W: Write> {
 }
 
 impl<W: Write> SnapshotEncoder<W> {
-    /// Begins a snapshot.
+    /// Starts a snapshot by writing its header.
     pub fn new(writer: W, header: SnapshotHeader) -> io::Result<Self> {
         let bytes = header.membership.len();
         if bytes > MEMBERSHIP_BYTES_MAX {
@@ -73,7 +73,7 @@ impl<W: Write> SnapshotEncoder<W> {
         Ok(())
     }
 
-    /// Ends it. Nothing is synced.
+    /// Writes the footer and hash. Does not sync.
     pub fn finish(self) -> io::Result<(W, SnapshotInfo)> {
         let mut out = self.stream.finish()?;
         let footer = Footer {
@@ -99,7 +99,7 @@ impl<W: Write> SnapshotEncoder<W> {
     }
 }
 
-/// Writes a snapshot file. Dropped before [`SnapshotWriter::finish`], it leaves nothing behind.
+/// Writes a snapshot file. If dropped before [`SnapshotWriter::finish`], it leaves no file behind.
 pub struct SnapshotWriter {
     encoder: Option<SnapshotEncoder<BufWriter<File>>>,
     path: PathBuf,
@@ -107,8 +107,8 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Begins the snapshot that shall be named `path`, which must not exist, in a directory that
-    /// does. It is written beside it, as `<path>.part`; a left-over of that name is replaced.
+    /// Starts a snapshot at `path`, which must not exist although its directory must. Data is first
+    /// written to `<path>.part`, replacing any leftover file of that name.
     pub fn create(path: &Path, header: SnapshotHeader) -> Result<Self, SnapshotError> {
         if path.symlink_metadata().is_ok() {
             return Err(SnapshotError::Exists { path: path.to_owned() });
@@ -135,10 +135,11 @@ impl SnapshotWriter {
         encoder.record(record).map_err(SnapshotError::io("write", &self.part))
     }
 
-    /// Syncs the file, reads it back and verifies it, and gives it its name. Durable afterwards.
+    /// Syncs the file, reads it back to verify it, and renames it to its final name. The file is
+    /// durable on return.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
         let Some(encoder) = self.encoder.take() else {
-            return Err(SnapshotError::damaged(&self.part, "it was never begun"));
+            return Err(SnapshotError::damaged(&self.part, "the writer was not initialized"));
         };
         let (writer, info) = encoder.finish().map_err(SnapshotError::io("write", &self.part))?;
         let file = writer
@@ -146,7 +147,7 @@ impl SnapshotWriter {
             .map_err(|error| SnapshotError::io("write", &self.part)(error.into_error()))?;
         file.sync_all().map_err(SnapshotError::io("sync", &self.part))?;
         if verify_file(&file, &self.part)? != info {
-            return Err(SnapshotError::damaged(&self.part, "it reads back other than written"));
+            return Err(SnapshotError::damaged(&self.part, "the data read back differs from the data written"));
         }
         rename_new(&self.part, &self.path)?;
         sync_dir(parent(&self.path))
@@ -157,17 +158,17 @@ impl SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        // After a success it has another name by now.
+        // After a successful finish, the file has already been renamed.
         let _ = std::fs::remove_file(&self.part);
     }
 }
 
-/// Renames without replacing anything, a symbolic link included.
+/// Renames a file, failing if the target exists, even as a symbolic link.
 fn rename_new(from: &Path, to: &Path) -> Result<(), SnapshotError> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::EXIST) => Err(SnapshotError::Exists { path: to.to_owned() }),
-        // Not all file systems can: a second name fails when there is one, and never replaces.
+        // Not all file systems support `NOREPLACE`. A hard link also fails if the target exists.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => std::fs::hard_link(from, to)
             .map_err(|error| match error.kind() {
                 io::ErrorKind::AlreadyExists => SnapshotError::Exists { path: to.to_owned() },

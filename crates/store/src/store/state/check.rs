@@ -1,5 +1,4 @@
-//! Whether records make a state, found out without building one: memory stays small whatever they
-//! hold.
+//! Validates that records form a consistent state without building it, so memory use stays small.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +9,20 @@ use super::super::types::{MemberRecord, Revision};
 use super::records::{Header, Piece, parse};
 use super::transfer::ImportError;
 
-/// What is known of records that make a state.
+/// A summary of a validated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     /// The store's revision.
     pub revision: Revision,
-    /// Keys that are there.
+    /// The number of live keys.
     pub keys: u64,
     /// The members.
     pub members: Vec<MemberRecord>,
-    /// Those of the system's own records that were asked for.
+    /// The requested system records.
     pub system: BTreeMap<String, Bytes>,
 }
 
-/// Takes the records of an export one by one, in its order.
+/// Validates the records of an export one by one, in export order.
 #[derive(Debug, Default)]
 pub struct Checker {
     wanted: BTreeSet<String>,
@@ -39,12 +38,12 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Keeps the system's records of these names.
+    /// Creates a checker that retains the named system records.
     pub fn wanting(names: &[&str]) -> Self {
         Self { wanted: names.iter().map(|name| (*name).to_owned()).collect(), ..Self::default() }
     }
 
-    /// Takes one record.
+    /// Validates one record.
     pub fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), ImportError> {
         let piece = parse(key, value)
             .map_err(|source| ImportError::Record { key: hex::encode(key), source })?;
@@ -84,7 +83,7 @@ impl Checker {
         Ok(())
     }
 
-    /// All versions of a key were read.
+    /// Finishes the current key after all its versions were read.
     fn end_key(&mut self) {
         let Some((_, version)) = self.latest.take() else { return };
         if version.is_tombstone() {
@@ -96,7 +95,7 @@ impl Checker {
         }
     }
 
-    /// All records were taken.
+    /// Runs the final checks and returns the summary.
     pub fn finish(mut self) -> Result<Checked, ImportError> {
         self.end_key();
         let header = self.header.ok_or(ImportError::NoHeader)?;

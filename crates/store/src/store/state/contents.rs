@@ -1,5 +1,5 @@
-//! The state itself, and what each command does to it. Deterministic: the same commands give the
-//! same state and the same answers on every member.
+//! The state data and the effect of each command on it. It is deterministic: the same commands
+//! produce the same state and results on every member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,16 +20,16 @@ use super::work::LeaseCounts;
 /// The last applied log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Its index.
+    /// The index of the entry.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry.
     pub term: u64,
 }
 
-/// All that a snapshot carries.
+/// All state that a snapshot contains.
 #[derive(Debug)]
 pub(super) struct Contents {
-    /// Differs between contents that replaced each other, so that a reader in steps notices.
+    /// Changes whenever the contents are replaced, so that a multi-step reader can detect it.
     pub(super) generation: u64,
     pub(super) applied: Applied,
     pub(super) membership: Option<Bytes>,
@@ -40,17 +40,17 @@ pub(super) struct Contents {
     pub(super) system: BTreeMap<String, Bytes>,
     pub(super) auth: Auth,
     pub(super) pins: Pins,
-    /// What a checkpoint has yet to be told, if there is one.
+    /// The changes not yet written to the checkpoint, if there is one.
     pub(super) tracker: Option<Tracker>,
-    /// Whether anybody wants the events.
+    /// Whether events are collected for watchers.
     pub(super) recording: bool,
-    /// The events made since they were last taken, in order.
+    /// The events produced since they were last taken, in order.
     pub(super) events: Vec<Event>,
     pub(super) lease_counts: LeaseCounts,
 }
 
 impl Contents {
-    /// Nothing applied.
+    /// Creates empty contents with no entry applied.
     pub(super) fn new() -> Self {
         static GENERATION: AtomicU64 = AtomicU64::new(0);
         Self {
@@ -71,7 +71,7 @@ impl Contents {
         }
     }
 
-    /// Notes an applied entry, and what Raft keeps beside it when that changed.
+    /// Records an applied entry, and the Raft metadata if it changed.
     pub(super) fn advance(&mut self, index: u64, term: u64, membership: Option<Bytes>) {
         self.applied = Applied { index, term };
         if membership.is_some() {
@@ -141,12 +141,12 @@ impl Contents {
                 Ok(self.system_put(key, value, expect.as_ref().map(Option::as_ref)))
             }
             Command::Auth(change) => self.auth_change(change),
-            // Taken apart above; one inside another cannot be decoded.
+            // The outer `As` was unwrapped above, and the codec rejects a nested one.
             Command::As { .. } => Err(StoreError::KeyNotFound),
         }
     }
 
-    /// Gives back memory of forgotten versions that no reader needs.
+    /// Frees compacted versions that no reader needs.
     pub(super) fn trim(&mut self, budget: usize) -> bool {
         let mut floor = self.pins.oldest().unwrap_or(Revision::MAX);
         let Some(tracker) = &mut self.tracker else {
@@ -156,8 +156,9 @@ impl Contents {
         self.mvcc.trim(floor, budget, |forgotten| tracker.forgotten.push(forgotten))
     }
 
-    /// What an alarm that stands refuses (etcd `server/etcdserver/apply`, capped and corrupt
-    /// appliers): without space all that grows the store, with corruption all changes of it.
+    /// Rejects a command if an active alarm forbids it (the capped and corrupt appliers in etcd
+    /// `server/etcdserver/apply`). NOSPACE rejects commands that grow the store, and CORRUPT
+    /// rejects all changes to keys and leases.
     fn refuse_by_alarm(&self, command: &Command) -> Result<(), StoreError> {
         if self.alarms.is_empty() {
             return Ok(());
@@ -230,7 +231,7 @@ impl Contents {
         }))
     }
 
-    #[expect(clippy::option_option, reason = "no expectation is not the expectation of nothing")]
+    #[expect(clippy::option_option, reason = "having no expected value differs from expecting no value")]
     fn system_put(
         &mut self,
         key: String,
@@ -243,7 +244,7 @@ impl Contents {
             return Reply::SystemPut { made, current: current.cloned() };
         }
         self.mark(|tracker| _ = tracker.system.insert(key.clone()));
-        // The request's buffer holds more than this record, and would live as long.
+        // Copy the value, so that the larger request buffer is not kept alive.
         let value = value.map(|value| Bytes::copy_from_slice(&value));
         match &value {
             Some(value) => self.system.insert(key, value.clone()),

@@ -1,5 +1,5 @@
-//! What changed since the last checkpoint. Versions are not marked one by one: those since the
-//! last recorded revision stand in the journal, which is not trimmed beyond it.
+//! Tracks changes since the last checkpoint. Versions are not tracked individually: those after the
+//! last recorded revision are in the journal, which is not trimmed past that revision.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +12,19 @@ use super::records::{Header, Record};
 use super::transfer::Replaced;
 use super::versions::Versions;
 
-/// What a change that holds no version is counted for.
+/// The estimated size of a change that contains no version.
 const SMALL_BYTES: u64 = 64;
 
-/// Marks since the last call of [`super::State::take_dirty`].
+/// The changes since the last call to [`super::State::take_dirty`].
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
-    /// Everything up to this entry was taken.
+    /// The last log entry whose changes were taken.
     pub(super) applied: Applied,
-    /// All versions up to this revision were taken.
+    /// The last revision whose versions were taken.
     pub(super) revision: Revision,
-    /// Bytes of versions that were ever written by then.
+    /// The cumulative size of written versions at that point.
     pub(super) written_bytes: u64,
-    /// Versions that were taken and are gone since.
+    /// Versions that were taken and have since been compacted.
     pub(super) forgotten: Vec<Forgotten>,
     pub(super) leases: BTreeSet<LeaseId>,
     pub(super) members: BTreeSet<MemberId>,
@@ -33,13 +33,14 @@ pub(super) struct Tracker {
     pub(super) auth: bool,
 }
 
-/// Records that changed, or all of them, to be written together: given while commands are applied on.
+/// An iterator over changed records, or all records, that must be written together. Commands can be
+/// applied while it is in use.
 ///
-/// Versions come last, in the order of revisions. They are read as they are asked for, so that they are not in
-/// memory twice; until this is dropped none of them is forgotten.
+/// Versions come last, in revision order. They are read on demand to avoid a second copy in memory,
+/// and are protected from compaction until this value is dropped.
 #[derive(Debug)]
 pub struct Changes {
-    /// With these the records stand at this log index.
+    /// The log index of the state that these records produce.
     pub applied_index: u64,
     /// The term of that entry.
     pub applied_term: u64,
@@ -49,7 +50,8 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Those of `contents` as it stands, of which no version after `pinned` may be forgotten.
+    /// Captures the current position of `contents` and protects versions after `pinned` from
+    /// compaction.
     pub(super) fn of(
         contents: &Contents,
         pinned: Revision,
@@ -61,7 +63,7 @@ impl Changes {
         Self { applied_index, applied_term, _pin: pin, ready: ready.into_iter(), versions }
     }
 
-    /// Whether no entry was applied since.
+    /// Returns whether there are no changes to write.
     pub fn is_empty(&self) -> bool {
         self.ready.as_slice().is_empty()
     }
@@ -79,7 +81,7 @@ impl Iterator for Changes {
 }
 
 impl Contents {
-    /// Begins to mark changes from here on.
+    /// Starts tracking changes from the current state.
     pub(super) fn track(&mut self) {
         self.tracker = Some(Tracker {
             applied: self.applied,
@@ -89,7 +91,7 @@ impl Contents {
         });
     }
 
-    /// The records of what is marked, except versions, and begins afresh.
+    /// Returns the records of all tracked changes except versions, and resets the tracker.
     pub(super) fn take_marks(&mut self) -> Option<(Tracker, Vec<Record>)> {
         self.tracker.as_ref()?;
         let taken = self.tracker.take()?;
@@ -109,7 +111,7 @@ impl Contents {
         Some((taken, records))
     }
 
-    /// All records but versions, the header first.
+    /// Returns all records except versions, starting with the header.
     pub(super) fn small_records(&self) -> Vec<Record> {
         let mut records = vec![Record::header(&self.header())];
         records.extend(self.leases.iter().map(|(id, lease)| Record::lease(id, Some(lease))));
@@ -121,7 +123,7 @@ impl Contents {
         records
     }
 
-    /// About how many bytes of changes are marked.
+    /// Returns the approximate size of the tracked changes in bytes.
     pub(super) fn marked_bytes(&self) -> u64 {
         self.tracker.as_ref().map_or(0, |tracker| {
             let entries = self.applied.index.saturating_sub(tracker.applied.index);
@@ -130,7 +132,7 @@ impl Contents {
         })
     }
 
-    /// The numbers of the state as a whole.
+    /// Returns the header record of the state.
     pub(super) fn header(&self) -> Header {
         Header {
             revision: self.mvcc.revision(),
@@ -140,7 +142,7 @@ impl Contents {
         }
     }
 
-    /// Marks something, if anybody cares.
+    /// Records a change, if tracking is enabled.
     pub(super) fn mark(&mut self, mark: impl FnOnce(&mut Tracker)) {
         if let Some(tracker) = &mut self.tracker {
             mark(tracker);

@@ -1,5 +1,5 @@
-//! The state as etcd's database holds it: what is small at once, then the versions of all keys in the
-//! order of revisions, while commands go on being applied.
+//! A view of the state in the layout of etcd's database: the small records up front, then all key
+//! versions in revision order. Commands can be applied while it is read.
 
 use std::io;
 use std::sync::Arc;
@@ -13,34 +13,34 @@ use super::State;
 use super::pins::Pin;
 use super::versions::Versions;
 
-/// One moment of a state. It keeps the versions of its moment from being forgotten.
+/// A point-in-time view of a state. It protects its versions from compaction.
 #[derive(Debug)]
 pub struct Dump {
     state: Arc<State>,
     generation: u64,
     _pin: Pin,
-    /// The revision of the moment.
+    /// The revision of the view.
     pub(crate) revision: Revision,
     /// The revision of the last compaction, -1 when there was none.
     pub compact_revision: Revision,
-    /// Log index and term of the moment.
+    /// The applied log index and term.
     pub applied: (u64, u64),
-    /// What Raft keeps beside the state.
+    /// The Raft metadata stored with the state.
     pub membership: Option<Bytes>,
-    /// Number, granted seconds, and the seconds left when last recorded.
+    /// The ID, granted TTL and checkpointed TTL of each lease, in seconds.
     pub leases: Vec<(LeaseId, i64, i64)>,
     /// The members.
     pub members: Vec<MemberRecord>,
-    /// The alarms that stand.
+    /// The active alarms.
     pub alarms: Vec<(MemberId, AlarmKind)>,
-    /// Users, roles and rights.
+    /// Users, roles and permissions.
     pub auth: Auth,
-    /// The system's own records.
+    /// The system records.
     pub system: Vec<(String, Bytes)>,
 }
 
 impl State {
-    /// The state as it stands now.
+    /// Captures a view of the current state.
     pub fn dump(self: &Arc<Self>) -> Dump {
         let contents = self.contents.read();
         let leases = contents.leases.iter();
@@ -63,7 +63,7 @@ impl State {
 }
 
 impl Dump {
-    /// Gives all versions that a compaction leaves, in the order of revisions.
+    /// Calls `give` for every version that survives compaction, in revision order.
     pub fn versions(&self, mut give: impl FnMut(&Version) -> io::Result<()>) -> io::Result<()> {
         let (state, generation) = (self.state.clone(), self.generation);
         let mut versions = Versions::left(state, generation, self.compact_revision, self.revision);

@@ -1,8 +1,8 @@
-//! The replicated state machine: what a member knows after it applied the log up to an index.
+//! The replicated state machine: a member's data after it applied the log up to an index.
 //!
-//! Pure memory behind one lock: one thread applies, many read. It does no I/O and asks no clock.
-//! `contents` is the state itself and what a command does to it; this file is its lock and its
-//! readers.
+//! The state is in memory behind one lock, with one applying thread and many readers. It does no
+//! I/O and reads no clock. `contents` holds the data and the effect of commands; this file holds
+//! the lock and the read methods.
 
 mod check;
 mod contents;
@@ -47,13 +47,13 @@ use super::types::{
 };
 use super::watch::{WatchHub, WatchStream};
 
-/// Keys a reader visits before it lets the applier in.
+/// The number of keys a reader visits before releasing the lock.
 const READ_STEP: usize = 1000;
 
-/// Commands applied before readers are let in.
+/// The number of commands applied before releasing the lock.
 const APPLY_STEP: usize = 64;
 
-/// Changes whose memory is given back with each applied batch while a compaction is under way.
+/// The number of changes freed with each applied batch while a compaction is in progress.
 const TRIM_STEP: usize = 256;
 
 /// The state of one member. Shared by reference; see the module's documentation.
@@ -62,7 +62,7 @@ pub struct State {
     contents: RwLock<Contents>,
     hub: WatchHub,
     asides: Asides,
-    // Copies for those who only want a number, and must not wait for the lock.
+    // Copies of frequently read values, which are available without the lock.
     applied_index: AtomicU64,
     revision: AtomicI64,
     compact_revision: AtomicI64,
@@ -78,7 +78,7 @@ impl Default for State {
 }
 
 impl State {
-    /// The state before the first log entry: empty, revision 1.
+    /// Creates the state before the first log entry: empty, at revision 1.
     pub fn new() -> Self {
         Self::with(Contents::new())
     }
@@ -100,7 +100,7 @@ impl State {
         state
     }
 
-    /// Copies the numbers that are read without the lock.
+    /// Updates the values that are read without the lock.
     fn show(&self, contents: &Contents) {
         let (total, in_use) = contents.mvcc.size();
         self.size_total.store(total, Ordering::Relaxed);
@@ -119,8 +119,8 @@ impl State {
         outcome
     }
 
-    /// Applies committed commands (index, term, command) in log order; one outcome each. Readers
-    /// are let in between every few.
+    /// Applies committed commands (index, term, command) in log order and returns one outcome for
+    /// each. The lock is released periodically for readers.
     pub fn apply_batch(
         &self,
         commands: impl IntoIterator<Item = (u64, u64, Command)>,
@@ -137,63 +137,64 @@ impl State {
         outcomes
     }
 
-    /// Takes the state to apply to it.
+    /// Locks the state for applying commands.
     fn begin(&self) -> RwLockWriteGuard<'_, Contents> {
         let mut contents = self.contents.write();
         contents.recording = self.hub.has_watchers();
         contents
     }
 
-    /// Shows what was applied to readers and watchers.
+    /// Publishes the applied changes to readers and watchers.
     fn end(&self, contents: &mut Contents) {
         contents.trim(TRIM_STEP);
         self.hub.publish(contents.mvcc.revision(), contents.events.drain(..));
         self.show(contents);
     }
 
-    /// Notes a log entry that holds no command: a blank one, or a change of membership with what
-    /// Raft wants to find beside the applied index after a restart (opaque here).
+    /// Records a log entry without a command: either a blank entry, or a membership change with the
+    /// opaque metadata that Raft needs after a restart.
     pub fn advance(&self, index: u64, term: u64, membership: Option<Bytes>) {
         let mut contents = self.contents.write();
         contents.advance(index, term, membership);
         self.show(&contents);
     }
 
-    /// Lets revisions go on `by` further before anybody uses a state that was read from a snapshot.
+    /// Advances the revision by `by`. Call it on a state restored from a snapshot, before the state
+    /// is used.
     pub fn bump_revision(&self, by: Revision) {
         let mut contents = self.contents.write();
         contents.mvcc.bump_revision(by);
         self.show(&contents);
     }
 
-    /// Index and term of the last applied log entry; zeros before the first.
+    /// Returns the index and term of the last applied log entry, or zeros if there is none.
     pub fn applied(&self) -> (u64, u64) {
         let applied = self.contents.read().applied;
         (applied.index, applied.term)
     }
 
-    /// Index of the last applied log entry.
+    /// Returns the index of the last applied log entry.
     pub fn applied_index(&self) -> u64 {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    /// What [`State::advance`] last noted.
+    /// Returns the Raft metadata last passed to [`State::advance`].
     pub fn membership(&self) -> Option<Bytes> {
         self.contents.read().membership.clone()
     }
 
-    /// The latest revision.
+    /// Returns the latest revision.
     pub fn revision(&self) -> Revision {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// The revision of the last compaction, -1 when there was none.
+    /// Returns the revision of the last compaction, or -1 if there was none.
     pub fn compact_revision(&self) -> Revision {
         self.compact_revision.load(Ordering::Acquire)
     }
 
-    /// Reads keys. A long answer is gathered in steps, with the applier let in between; it is that
-    /// of one revision all the same.
+    /// Reads a range. A large result is collected in steps, releasing the lock in between, but
+    /// still reflects a single revision.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, StoreError> {
         self.note_ranges(1);
         let contents = self.contents.read();
@@ -207,7 +208,8 @@ impl State {
         loop {
             let contents = self.contents.read();
             if contents.generation != generation {
-                // A snapshot was installed: what was gathered may be of another history.
+                // A snapshot was installed, so the collected data may belong to a different
+                // history.
                 generation = contents.generation;
                 scan = Scan::new(Cow::Borrowed(query), &contents.mvcc, contents.mvcc.revision())?;
                 _pin = contents.pins.pin(scan.revision());
@@ -218,10 +220,10 @@ impl State {
         }
     }
 
-    /// Begins to read keys in pieces, in their order.
+    /// Starts reading a range in chunks, in key order.
     ///
     /// # Errors
-    /// The revision is compacted, or not there yet.
+    /// Fails if the revision is compacted or in the future.
     pub fn reading(self: &Arc<Self>, query: RangeQuery) -> Result<Reading, StoreError> {
         Reading::begin(self, query)
     }
@@ -231,7 +233,7 @@ impl State {
         WatchStream::new(self.clone())
     }
 
-    /// The watchers' meeting point.
+    /// Returns the hub that distributes events to watchers.
     pub(super) fn hub(&self) -> &WatchHub {
         &self.hub
     }
@@ -242,7 +244,7 @@ impl State {
         then(contents.mvcc.revision(), contents.mvcc.compact_revision())
     }
 
-    /// The events from `from` on; see [`mvcc::Mvcc::events_since`].
+    /// Replays the events starting at `from`; see [`mvcc::Mvcc::events_since`].
     pub(super) fn history(
         &self,
         range: &KeyRange,
@@ -260,61 +262,61 @@ impl State {
         Ok(outcome)
     }
 
-    /// One lease with its keys.
+    /// Returns a lease with its keys.
     pub fn lease(&self, id: LeaseId) -> Option<Lease> {
         self.contents.read().leases.get(id).cloned()
     }
 
-    /// All leases in order of numbers, each with the seconds that a new leader gives it.
+    /// Returns all leases in ID order, each with the TTL that a new leader would assign.
     pub fn leases(&self) -> Vec<(LeaseId, i64)> {
         let contents = self.contents.read();
         contents.leases.iter().map(|(id, lease)| (id, lease.seconds_left())).collect()
     }
 
-    /// All leases as [`super::lease::LeaseClock::promote`] takes them: number, granted seconds, and
-    /// the seconds left when last recorded (0: not recorded).
+    /// Returns all leases in the form that [`super::lease::LeaseClock::promote`] takes: ID, granted
+    /// TTL and checkpointed TTL (0 if none), in seconds.
     pub fn lease_times(&self) -> Vec<(LeaseId, i64, i64)> {
         let contents = self.contents.read();
         contents.leases.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)).collect()
     }
 
-    /// What the cluster knows of its members, in order of numbers.
+    /// Returns all member records in ID order.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.contents.read().members.values().cloned().collect()
     }
 
-    /// One member.
+    /// Returns the record of one member.
     pub fn member(&self, id: MemberId) -> Option<MemberRecord> {
         self.contents.read().members.get(&id).cloned()
     }
 
-    /// The alarms that stand.
+    /// Returns the active alarms.
     pub fn alarms(&self) -> Vec<(MemberId, AlarmKind)> {
         self.contents.read().alarms.iter().copied().collect()
     }
 
-    /// Whether callers have to show who they are. Waits for nobody.
+    /// Returns whether authentication is enabled. Does not take the lock.
     pub fn auth_enabled(&self) -> bool {
         self.auth_enabled.load(Ordering::Acquire)
     }
 
-    /// Looks at users, roles and leases, as they are together.
+    /// Runs `look` with a consistent view of users, roles and leases.
     pub fn rights<R>(&self, look: impl FnOnce(&Auth, &Leases) -> R) -> R {
         let contents = self.contents.read();
         look(&contents.auth, &contents.leases)
     }
 
-    /// Ends a token on this member alone: how long one lasts, each member's own clock says.
+    /// Invalidates a token on this member only. Each member expires tokens by its own clock.
     pub(crate) fn forget_token(&self, token: &TokenHash) {
         self.contents.write().auth.forget_token(token);
     }
 
-    /// One of the system's own records.
+    /// Returns a system record.
     pub fn system(&self, key: &str) -> Option<Bytes> {
         self.contents.read().system.get(key).cloned()
     }
 
-    /// The system's own records whose key begins with `prefix`, in order of keys.
+    /// Returns the system records whose key starts with `prefix`, in key order.
     pub fn system_prefix(&self, prefix: &str) -> Vec<(String, Bytes)> {
         self.contents
             .read()
@@ -325,8 +327,8 @@ impl State {
             .collect()
     }
 
-    /// Estimates of the memory that keys and values take, in bytes. Waits for nobody: it is asked
-    /// with every put.
+    /// Returns the estimated memory used by keys and values, in bytes. Does not take the lock,
+    /// because it is called for every put.
     pub fn size_bytes(&self) -> Size {
         Size {
             total: self.size_total.load(Ordering::Relaxed),
@@ -334,17 +336,16 @@ impl State {
         }
     }
 
-    /// Whether `command` would grow the store beyond `quota_bytes`: then the member it was sent to
-    /// raises the alarm for lack of space and refuses. Never asked while applying, because members
-    /// may have different quotas.
+    /// Returns whether `command` would grow the store beyond `quota_bytes`, in which case the
+    /// receiving member raises the NOSPACE alarm and rejects it. This is never checked while
+    /// applying, because members may have different quotas.
     pub fn exceeds_quota(&self, command: &Command, quota_bytes: u64) -> bool {
         let cost = cost(command);
         cost > 0 && self.size_bytes().total.saturating_add(cost) >= quota_bytes
     }
 
-    /// Gives back the memory of up to `budget` changes that a compaction forgot. Gives whether
-    /// more is to be done. Each applied batch does a little of it; where few commands come, a
-    /// background task calls this until it is done.
+    /// Frees up to `budget` compacted changes and returns whether work remains. Each applied batch
+    /// frees a few; when commands are rare, a background task calls this until it is done.
     pub fn trim(&self, budget: usize) -> bool {
         let mut contents = self.contents.write();
         let more = contents.trim(budget);
@@ -352,8 +353,8 @@ impl State {
         more
     }
 
-    /// The hash of the key space at `revision` (0 or less: the latest), equal to that of an etcd
-    /// with the same history.
+    /// Returns the hash of the key space at `revision`, or at the latest revision if it is 0 or
+    /// less. The result equals etcd's for the same history.
     pub fn hash_kv(&self, revision: Revision) -> Result<mvcc::KeyHash, StoreError> {
         let contents = self.contents.read();
         let head = contents.mvcc.revision();
@@ -384,17 +385,17 @@ impl State {
     }
 }
 
-/// Estimates of memory in bytes.
+/// Estimated memory use in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Of all versions.
+    /// The size of all versions.
     pub total: u64,
-    /// Of those that the latest revision sees.
+    /// The size of the versions visible at the latest revision.
     pub in_use: u64,
 }
 
-/// Whether a transaction only reads, whichever branch it takes. One with a nested transaction
-/// counts as writing, as in etcd.
+/// Returns whether both branches of a transaction only read. As in etcd, a nested transaction
+/// counts as a write.
 pub fn txn_is_readonly(txn: &Txn) -> bool {
     mvcc::is_read_only(txn)
 }

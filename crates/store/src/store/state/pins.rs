@@ -1,5 +1,4 @@
-//! Revisions that a reader between two steps still needs: compaction gives no memory back beyond
-//! the oldest of them.
+//! Revisions pinned by multi-step readers. Compaction frees no memory beyond the oldest pin.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +18,13 @@ impl Pins {
         Pin { pins: self.clone(), revision }
     }
 
-    /// The oldest pinned revision.
+    /// Returns the oldest pinned revision.
     pub(super) fn oldest(&self) -> Option<Revision> {
         self.0.lock().first_key_value().map(|(revision, _)| *revision)
     }
 }
 
-/// Held by a reader.
+/// A guard that keeps a revision pinned until it is dropped.
 #[derive(Debug)]
 pub(super) struct Pin {
     pins: Pins,

@@ -1,15 +1,15 @@
-//! What a command is charged for before it is proposed (etcd `server/storage/quota.go`).
+//! The quota cost of a command, computed before it is proposed (etcd `server/storage/quota.go`).
 
 use super::super::types::{Command, Put, Txn, TxnOp};
 
-/// Charged for a put beside its key and value, in bytes.
+/// The cost of a put in bytes, in addition to its key and value.
 const PUT_OVERHEAD: u64 = 256;
 
-/// Charged for a lease, in bytes.
+/// The cost of a lease in bytes.
 const LEASE_OVERHEAD: u64 = 64;
 
-/// The bytes that `command` may add to the store; 0 for a command that is never refused for lack
-/// of space.
+/// Returns the number of bytes that `command` may add to the store, or 0 if it is never rejected
+/// for lack of space.
 pub fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(put) => put_cost(put),
@@ -24,7 +24,7 @@ fn put_cost(put: &Put) -> u64 {
     PUT_OVERHEAD + put.key.len() as u64 + put.value.len() as u64
 }
 
-/// That of its dearer branch.
+/// Returns the cost of the more expensive branch.
 fn txn_cost(txn: &Txn) -> u64 {
     let branch = |ops: &[TxnOp]| -> u64 {
         ops.iter()

@@ -1,4 +1,4 @@
-//! A range that is read in pieces: neither side needs room for the whole answer at once.
+//! Reads a range in chunks, so that neither side must hold the whole result in memory.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -8,27 +8,27 @@ use super::super::types::{KeyValue, RangeQuery, RangeResult, StoreError};
 use super::State;
 use super::pins::Pin;
 
-/// Keys that are visited before the applier is let in, …
+/// The number of keys visited before releasing the lock.
 const STEP: usize = 32;
 
-/// … and bytes of a piece, about.
+/// The approximate size of a chunk in bytes.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// A query in the order of keys, under way at one revision.
+/// A key-ordered query in progress at one revision.
 pub struct Reading {
     state: Arc<State>,
-    /// Until the last piece was given.
+    /// `None` after the last chunk was returned.
     scan: Option<Scan<'static>>,
     generation: u64,
     pin: Pin,
 }
 
-/// A part of the answer.
+/// A chunk of the result.
 #[derive(Debug)]
 pub enum Part {
     /// Some pairs; more will follow.
     Pairs(Vec<KeyValue>),
-    /// The last pairs, and what is known at the end.
+    /// The last pairs, together with the final metadata.
     Last(RangeResult),
 }
 
@@ -41,17 +41,18 @@ impl Reading {
         Ok(Self { state: Arc::clone(state), scan: Some(scan), generation, pin })
     }
 
-    /// The next part; `None` after the last.
+    /// Returns the next chunk, or `None` after the last.
     ///
     /// # Errors
-    /// A snapshot was installed that no longer has the revision.
+    /// Fails if a snapshot was installed that no longer contains the revision.
     pub fn next_part(&mut self) -> Result<Option<Part>, StoreError> {
         let Some(mut scan) = self.scan.take() else { return Ok(None) };
         let (mut seen, mut bytes) = (0, 0);
         loop {
             let contents = self.state.contents.read();
             if contents.generation != self.generation {
-                // It is the same history, if it still goes back so far.
+                // The new state has the same history, provided that it reaches back to this
+                // revision.
                 if scan.revision() < contents.mvcc.compact_revision() {
                     return Err(StoreError::Compacted);
                 }

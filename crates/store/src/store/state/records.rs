@@ -1,17 +1,17 @@
-//! The state as records of key and value, which is how checkpoints and snapshots hold it. The
-//! first byte of a key says what it is.
+//! The state as key-value records, the form used in checkpoints and snapshots. The first byte of a
+//! key gives the record type.
 //!
-//! | key                         | value                                              |
-//! |-----------------------------|----------------------------------------------------|
-//! | `h`                         | revision, compaction, applied entry, membership    |
-//! | `v` revision(8) sub(4)      | one version of a key                               |
-//! | `l` number(8)               | a lease; what is attached to it the versions say   |
-//! | `m` number(8)               | a member                                           |
-//! | `a` member(8) kind(1)       | an alarm                                           |
-//! | `s` name                    | one of the system's own records                    |
-//! | `u`                         | users, roles and rights; not there before the first |
+//! | key                    | value                                              |
+//! |------------------------|----------------------------------------------------|
+//! | `h`                    | revision, compaction, applied entry, membership    |
+//! | `v` revision(8) sub(4) | one version of a key                               |
+//! | `l` ID(8)              | a lease; its keys are derived from the versions    |
+//! | `m` ID(8)              | a member                                           |
+//! | `a` member(8) kind(1)  | an alarm                                           |
+//! | `s` name               | a system record                                    |
+//! | `u`                    | users, roles and permissions; absent until changed |
 //!
-//! Numbers in keys are big-endian, so that versions lie in the order of revisions.
+//! Integers in keys are big-endian, so that versions sort in revision order.
 
 use bytes::Bytes;
 
@@ -23,44 +23,44 @@ use super::super::mvcc::{Forgotten, Numbers, Version};
 use super::super::types::{AlarmKind, LeaseId, MemberId, MemberRecord, Revision};
 pub use super::contents::Applied;
 
-/// A piece of the state: what stands under `key`, or that nothing does any more.
+/// One record of the state, or its deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The key; opaque to whoever stores it.
+    /// The key, which is opaque to the storage layer.
     pub key: Vec<u8>,
     /// The value; `None` deletes. Never `None` in an export.
     pub value: Option<Bytes>,
 }
 
-/// The numbers that the state as a whole has.
+/// The global metadata of a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// The latest revision.
     pub revision: Revision,
-    /// That of the last compaction, -1 when there was none.
+    /// The revision of the last compaction, or -1 if there was none.
     pub compact_revision: Revision,
     /// The last applied log entry.
     pub applied: Applied,
-    /// What Raft keeps beside the state.
+    /// The Raft metadata stored with the state.
     pub membership: Option<Bytes>,
 }
 
-/// A record, taken apart.
+/// A decoded record.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// The state as a whole.
+    /// The global metadata of the state.
     Header(Header),
     /// A version of a key, and its value.
     Version(Bytes, Numbers, Bytes),
-    /// A lease; what is attached to it the versions say.
+    /// A lease. Its keys are derived from the versions.
     Lease(LeaseId, Lease),
     /// A member.
     Member(MemberRecord),
-    /// An alarm that stands.
+    /// An active alarm.
     Alarm(MemberId, AlarmKind),
-    /// One of the system's own records.
+    /// A system record.
     System(String, Bytes),
-    /// Users, roles and rights.
+    /// Users, roles and permissions.
     Auth(Box<Auth>),
 }
 
@@ -131,7 +131,7 @@ impl Record {
         Self { key, value: stands.then(Bytes::new) }
     }
 
-    /// None only if there were no memory to encode it in.
+    /// Builds the auth record. Returns `None` only if memory for the encoding is unavailable.
     pub(super) fn auth(auth: &Auth) -> Option<Self> {
         Some(Self { key: vec![b'u'], value: Some(auth.encode()?) })
     }
@@ -143,8 +143,8 @@ impl Record {
     }
 }
 
-/// Takes a record apart. What it holds is copied, except key and value of a version: the buffer it comes from
-/// is larger.
+/// Decodes a record. Its contents are copied out of the larger source buffer, except for the key
+/// and value of a version.
 pub(super) fn parse(key: &[u8], value: &Bytes) -> Result<Piece, CodecError> {
     let (tag, rest) = key.split_first().ok_or(CodecError::Truncated)?;
     let mut key = Reader::new(Bytes::copy_from_slice(rest));

@@ -1,4 +1,4 @@
-//! The state as a stream of records, out and in, while commands go on being applied.
+//! Exports and imports the state as a stream of records. Commands can be applied during an export.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use super::records::{Header, Piece, Record, parse};
 use super::versions::Versions;
 use super::{READ_STEP, State};
 
-/// Why records do not make a state.
+/// A failure to build a state from records.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     /// A record cannot be read.
     #[error("the record {key} cannot be read")]
     Record {
-        /// Its key in hexadecimal.
+        /// The key of the record, in hexadecimal.
         key: String,
-        /// What is wrong with it.
+        /// The decoding error.
         #[source]
         source: CodecError,
     },
-    /// The record of the state as a whole is missing.
+    /// The header record is missing.
     #[error("the header record is missing")]
     NoHeader,
     /// The records contradict each other.
@@ -36,13 +36,13 @@ pub enum ImportError {
     Contradiction(String),
 }
 
-/// The state was replaced while it was exported: begin again.
+/// The state was replaced during an export, which must be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the state was replaced by a snapshot while it was exported")]
 pub struct Replaced;
 
-/// All records of one moment, given while commands are applied on. It holds little memory, and
-/// keeps the versions of its moment from being forgotten.
+/// An iterator over all records at one point in time. Commands can be applied while it is in use.
+/// It uses little memory and protects its versions from compaction.
 #[derive(Debug)]
 pub struct Export {
     state: Arc<State>,
@@ -60,17 +60,17 @@ enum Next {
 }
 
 impl Export {
-    /// Log index and term of the moment.
+    /// Returns the applied log index and term of the export.
     pub fn applied(&self) -> (u64, u64) {
         (self.header.applied.index, self.header.applied.term)
     }
 
-    /// What [`State::advance`] had last noted.
+    /// Returns the Raft metadata last passed to [`State::advance`].
     pub fn membership(&self) -> Option<&Bytes> {
         self.header.membership.as_ref()
     }
 
-    /// The revision of the moment.
+    /// Returns the revision of the export.
     pub fn revision(&self) -> Revision {
         self.header.revision
     }
@@ -111,7 +111,7 @@ impl Iterator for Export {
 }
 
 impl State {
-    /// The contents, if they are still of this generation.
+    /// Locks the contents for reading, or fails if they are no longer of this generation.
     pub(super) fn contents_of(
         &self,
         generation: u64,
@@ -120,7 +120,7 @@ impl State {
         if contents.generation == generation { Ok(contents) } else { Err(Replaced) }
     }
 
-    /// The state as it stands now, record by record, for a snapshot.
+    /// Exports the current state record by record, for a snapshot.
     pub fn export(self: &Arc<Self>) -> Export {
         let contents = self.contents.read();
         self.export_of(&contents)
@@ -138,16 +138,16 @@ impl State {
         }
     }
 
-    /// A state from the records (key, value) of an export, in any order.
+    /// Builds a state from the records (key, value) of an export, in any order.
     pub fn import<K: AsRef<[u8]>>(
         records: impl IntoIterator<Item = (K, Bytes)>,
     ) -> Result<Self, ImportError> {
         Ok(Self::with(Import::of(records).contents()?))
     }
 
-    /// Replaces the whole state by that of an export. Readers see the old or the new one; watchers
-    /// go on from where they are, or are told that it is compacted. Changes are marked no more:
-    /// a checkpoint has to begin with a full export again.
+    /// Replaces the whole state with an imported one. Readers see either the old or the new state.
+    /// Watchers resume from their position or are cancelled as compacted. Change tracking stops, so
+    /// a checkpoint must restart with a full export.
     pub fn install(&self, import: Import) -> Result<(), ImportError> {
         let fresh = import.contents()?;
         let old = {
@@ -159,24 +159,26 @@ impl State {
             self.show(&contents);
             old
         };
-        // Many small pieces of memory: given back while nobody waits for the lock.
+        // Free the many small allocations after releasing the lock.
         drop(old);
         Ok(())
     }
 
-    /// Marks changes from now on: the state was just imported from the checkpoint that is to be
-    /// kept up.
+    /// Starts tracking changes. Call it right after importing the state from the checkpoint that
+    /// will be updated.
     pub fn track(&self) {
         self.contents.write().track();
     }
 
-    /// About how many bytes [`State::take_dirty`] would give; 0 when changes are not marked.
+    /// Returns the approximate size of what [`State::take_dirty`] would return, or 0 if changes are
+    /// not tracked.
     pub fn unsaved_bytes(&self) -> u64 {
         self.contents.read().marked_bytes()
     }
 
-    /// The records that changed since the last call, or since marking began. `None` when changes
-    /// are not marked, as after [`State::install`]: all are to be written then.
+    /// Returns the records that changed since the last call or since tracking started. Returns
+    /// `None` if changes are not tracked, as after [`State::install`]; all records must then be
+    /// written.
     pub fn take_dirty(self: &Arc<Self>) -> Option<Changes> {
         let mut contents = self.contents.write();
         let (taken, ready) = contents.take_marks()?;
@@ -186,7 +188,7 @@ impl State {
         Some(Changes::of(&contents, from, ready, versions))
     }
 
-    /// All records, for a new checkpoint: from this very moment on changes are marked for
+    /// Returns all records for a new checkpoint, and atomically starts tracking changes for
     /// [`State::take_dirty`].
     pub fn take_all(self: &Arc<Self>) -> Changes {
         let mut contents = self.contents.write();
@@ -198,17 +200,17 @@ impl State {
     }
 }
 
-/// The records of an export, as they come, in any order.
+/// Collects the records of an export, in any order.
 #[derive(Debug)]
 pub struct Import(Result<Assembly, ImportError>);
 
 impl Import {
-    /// None yet.
+    /// Creates an empty import.
     pub fn new() -> Self {
         Self(Ok(Assembly::default()))
     }
 
-    /// All of them at once.
+    /// Creates an import from all records at once.
     pub fn of<K: AsRef<[u8]>>(records: impl IntoIterator<Item = (K, Bytes)>) -> Self {
         let mut import = Self::new();
         for (key, value) in records {
@@ -217,7 +219,7 @@ impl Import {
         import
     }
 
-    /// Takes in one record. What is wrong with it is said in the end.
+    /// Adds one record. Any error is reported when the import is finished.
     pub fn add(&mut self, key: &[u8], value: &Bytes) {
         let Ok(assembly) = &mut self.0 else { return };
         match parse(key, value) {
@@ -239,7 +241,7 @@ impl Default for Import {
     }
 }
 
-/// A state that is put together from its pieces, which come in any order.
+/// Builds a state from decoded records, in any order.
 #[derive(Debug)]
 pub struct Assembly {
     contents: Contents,
@@ -254,7 +256,7 @@ impl Default for Assembly {
 }
 
 impl Assembly {
-    /// Takes in one piece.
+    /// Adds one decoded record.
     pub fn add(&mut self, piece: Piece) {
         let contents = &mut self.contents;
         match piece {
@@ -274,7 +276,7 @@ impl Assembly {
         }
     }
 
-    /// The state, if the pieces make one.
+    /// Returns the state, or fails if the records are inconsistent.
     pub fn finish(self) -> Result<State, ImportError> {
         self.contents().map(State::with)
     }

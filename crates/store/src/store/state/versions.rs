@@ -1,4 +1,5 @@
-//! The versions of a state in the order of revisions, read in steps while commands go on being applied.
+//! Iterates over the versions of a state in revision order, in steps between which commands can be
+//! applied.
 
 use std::sync::Arc;
 
@@ -9,35 +10,35 @@ use super::super::types::{KeyRange, Revision};
 use super::transfer::Replaced;
 use super::{READ_STEP, State};
 
-/// Versions up to a revision, none of which may be forgotten before all were given: whoever has this
-/// pins them.
+/// An iterator over the versions up to a revision. Its owner must pin them against compaction.
 #[derive(Debug)]
 pub(super) struct Versions {
     state: Arc<State>,
     generation: u64,
-    /// Those that the compaction left are still to be found.
+    /// The compaction revision, while the versions that it retained have yet to be read.
     floor: Option<Revision>,
-    /// What is to be read next, and the last.
+    /// The next revision to read and, below, the last.
     from: Revision,
     to: Revision,
     found: std::vec::IntoIter<Version>,
 }
 
 impl Versions {
-    /// All up to `to` that a compaction at `floor` leaves, of the contents of this generation.
+    /// Iterates over all versions up to `to` that survive a compaction at `floor`, in the given
+    /// generation of the contents.
     pub(super) fn left(state: Arc<State>, generation: u64, floor: Revision, to: Revision) -> Self {
         let floor = floor.max(0);
         let all = Self::after(state, generation, floor, to);
         Self { floor: (floor > 0).then_some(floor), ..all }
     }
 
-    /// Those made after `from` and up to `to`.
+    /// Iterates over the versions after `from` and up to `to`.
     pub(super) fn after(state: Arc<State>, generation: u64, from: Revision, to: Revision) -> Self {
         let found = Vec::new().into_iter();
         Self { state, generation, floor: None, from: from + 1, to, found }
     }
 
-    /// Reads some more.
+    /// Reads the next batch of versions.
     fn read(&mut self) -> Result<(), Replaced> {
         let mut found = Vec::new();
         if let Some(floor) = self.floor.take() {
@@ -52,8 +53,7 @@ impl Versions {
         Ok(())
     }
 
-    /// The versions that the compaction left from before it and from its own revision, at most one for
-    /// each key.
+    /// Returns the versions at or before `floor` that the compaction retained, at most one per key.
     fn kept(&self, floor: Revision) -> Result<Vec<Version>, Replaced> {
         let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
         let mut kept = Vec::new();
@@ -90,7 +90,7 @@ impl Iterator for Versions {
                 return None;
             }
             if let Err(replaced) = self.read() {
-                // There is nothing more.
+                // End the iteration.
                 (self.floor, self.from) = (None, self.to + 1);
                 return Some(Err(replaced));
             }
@@ -98,7 +98,7 @@ impl Iterator for Versions {
     }
 }
 
-/// What a compaction at `floor` leaves of what is not later.
+/// Returns the version at or before `floor` that a compaction at `floor` retains.
 fn left_by(history: &History, floor: Revision) -> Option<&Version> {
     let oldest = history.versions().get(history.unseen_from(floor))?;
     (oldest.modified <= floor).then_some(oldest)

@@ -1,11 +1,12 @@
-//! How much was done since the start, for metrics. It is not part of the state: members differ in it.
+//! Operation counters since startup, for metrics. They are not replicated and differ between
+//! members.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::State;
 use crate::store::mvcc::Counts;
 
-/// What was done without the log.
+/// Counters for operations that bypass the log.
 #[derive(Debug, Default)]
 pub(super) struct Asides {
     ranges: AtomicU64,
@@ -14,30 +15,30 @@ pub(super) struct Asides {
     expired: AtomicU64,
 }
 
-/// What commands did to leases.
+/// Counters for applied lease commands.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LeaseCounts {
     pub(super) granted: u64,
     pub(super) revoked: u64,
 }
 
-/// How much was done since the start.
+/// The number of operations since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
-    /// To keys.
+    /// Operations on keys.
     pub keys: Counts,
     /// Leases that were granted.
     pub granted: u64,
-    /// Leases that were revoked, whoever asked for it.
+    /// Leases that were revoked, for any reason.
     pub revoked: u64,
-    /// Leases that were renewed here, by the leader.
+    /// Leases that this member renewed as leader.
     pub renewed: u64,
-    /// Leases that ended here, on the leader.
+    /// Leases that this member expired as leader.
     pub expired: u64,
 }
 
 impl State {
-    /// How much was done since the start.
+    /// Returns the operation counters since startup.
     pub fn work(&self) -> Work {
         let contents = self.contents.read();
         let (mut keys, leases) = (contents.mvcc.counts, contents.lease_counts);
@@ -54,28 +55,28 @@ impl State {
         }
     }
 
-    /// How many keys there are.
+    /// Returns the number of live keys.
     pub fn key_count(&self) -> u64 {
         self.contents.read().mvcc.live_keys()
     }
 
-    /// How many watchers have something to be told yet.
+    /// Returns the number of watchers with undelivered events.
     pub fn watchers_behind(&self) -> u64 {
         u64::try_from(self.hub.behind()).unwrap_or(u64::MAX)
     }
 
-    /// Notes so many reads of one request.
+    /// Counts the range reads of one request.
     pub(super) fn note_ranges(&self, ranges: u64) {
         self.asides.ranges.fetch_add(ranges, Ordering::Relaxed);
         self.asides.txns.fetch_add(u64::from(ranges > 1), Ordering::Relaxed);
     }
 
-    /// Notes that a lease was renewed here.
+    /// Counts a lease renewal on this member.
     pub(crate) fn note_renewal(&self) {
         self.asides.renewed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Notes that a lease ended here.
+    /// Counts a lease expiry on this member.
     pub(crate) fn note_expiry(&self) {
         self.asides.expired.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! The few things the log asks of a disk, so that tests can cut its power.
+//! The disk operations that the log needs, as traits so that tests can simulate power cuts.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -10,20 +10,20 @@ use rustix::fs::{FallocateFlags, FlockOperation};
 
 use crate::store::fs::{create_private_dir, create_private_file};
 
-/// Most slices in one `pwritev`: Linux's `IOV_MAX`.
+/// The maximum number of slices in one `pwritev` (Linux's `IOV_MAX`).
 const SLICES_MAX: usize = 1024;
 
 /// One directory of files.
 pub(crate) trait Disk: Send + Sync {
-    /// Where it is, for messages.
+    /// Returns the path of the directory, for error messages.
     fn path(&self) -> &Path;
-    /// The names in it.
+    /// Lists the file names in the directory.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// Creates a file that is not there yet, with `bytes` zeros that have their place on disk.
+    /// Creates a new file with `bytes` zero bytes preallocated on disk.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Renames, replacing what has the new name.
+    /// Renames a file, replacing any file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
@@ -33,27 +33,27 @@ pub(crate) trait Disk: Send + Sync {
 
 /// One open file.
 pub(crate) trait DiskFile: Send + Sync {
-    /// Its size in bytes.
+    /// Returns the file size in bytes.
     fn size(&self) -> io::Result<u64>;
     /// Writes all of `parts`, one after the other, from `offset` on.
     fn write_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Fills `into` from `offset` on.
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Makes what was written durable. The size was made durable at creation and never changes.
+    /// Makes written data durable. The size was made durable at creation and never changes.
     fn sync(&self) -> io::Result<()>;
-    /// Makes what was written and the file's size and place on disk durable.
+    /// Makes written data, the file size and the block allocation durable.
     fn sync_all(&self) -> io::Result<()>;
 }
 
-/// A real directory, held by an advisory lock while this lives.
+/// A real directory, held under an advisory lock for the lifetime of this value.
 pub(crate) struct RealDisk {
     dir: PathBuf,
     handle: File,
 }
 
 impl RealDisk {
-    /// Opens `dir`, creating it when missing. [`io::ErrorKind::WouldBlock`] when another process
-    /// holds it.
+    /// Opens or creates `dir`. Fails with [`io::ErrorKind::WouldBlock`] if another process holds
+    /// the lock.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         create_private_dir(dir)?;
         let handle = File::open(dir)?;
@@ -100,7 +100,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// For file systems without `fallocate`: the place on disk is taken by writing zeros.
+/// Preallocates space by writing zeros, for file systems without `fallocate`.
 fn write_zeros(file: &File, bytes: u64) -> io::Result<()> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut at = 0;

@@ -1,23 +1,23 @@
-//! Why the log refuses.
+//! Errors of the write-ahead log.
 
 use std::io;
 use std::path::PathBuf;
 
-/// An error of the write-ahead log. After any of [`WalError::Failed`]'s kind the member must stop.
+/// An error of the write-ahead log. After [`WalError::Failed`], the member must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The operating system refused while the log was opened.
+    /// An I/O error while opening the log.
     #[error("write-ahead log: cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// What is on disk is not what was written, and no power cut explains it.
+    /// The data on disk is corrupt in a way that a power cut cannot explain.
     #[error(
         "write-ahead log: {} is damaged at byte {offset}: {reason}; what this member acknowledged \
          can no longer be trusted: remove it from the cluster and let it join again with an empty \
@@ -26,9 +26,9 @@ pub enum WalError {
     Damaged {
         /// The segment, or the directory when a segment is missing.
         file: PathBuf,
-        /// Where in the file.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         reason: String,
     },
     /// Written by a newer version of the program.
@@ -39,9 +39,9 @@ pub enum WalError {
     NewerFormat {
         /// The segment.
         file: PathBuf,
-        /// Its format.
+        /// The format version of the segment.
         found: u32,
-        /// The newest format known here.
+        /// The newest supported format version.
         known: u32,
     },
     /// Another process has the log open.
@@ -50,46 +50,46 @@ pub enum WalError {
         /// The directory.
         path: PathBuf,
     },
-    /// Entries must follow each other without a hole. Nothing was appended.
+    /// The entries are not contiguous with the log. Nothing was appended.
     #[error("write-ahead log: the next entry must have index {expected}, not {got}")]
     Gap {
-        /// The index that must come.
+        /// The expected index.
         expected: u64,
-        /// The index that came.
+        /// The index that was given.
         got: u64,
     },
-    /// The range asked for is not in the log.
-    #[error("write-ahead log: entries {from}..{to} were asked for, it holds {first}..{next}")]
+    /// The requested range is not in the log.
+    #[error("write-ahead log: entries {from}..{to} were requested, but the log holds {first}..{next}")]
     OutOfRange {
-        /// Asked from.
+        /// The start of the requested range.
         from: u64,
-        /// Asked up to, exclusive.
+        /// The exclusive end of the requested range.
         to: u64,
         /// First entry held.
         first: u64,
         /// Index after the last entry held.
         next: u64,
     },
-    /// The entry is larger than the log takes. Nothing was appended.
+    /// The entry exceeds the size limit. Nothing was appended.
     #[error("write-ahead log: entry {index} has {bytes} bytes, the limit is {limit}")]
     TooLarge {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
-        /// Its size.
+        /// The size of the entry in bytes.
         bytes: usize,
-        /// The largest size.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// An earlier write or fsync failed. It is never tried again, because the kernel may have
-    /// dropped what it could not write; only a restart shows what is on disk.
+    /// An earlier write or fsync failed. It is never retried, because the kernel may have dropped
+    /// the unwritten data; only a restart reveals what is on disk.
     #[error("write-ahead log: stopped after an earlier error: {reason}")]
     Failed {
         /// The earlier error.
         reason: String,
-        /// Its kind, for example [`io::ErrorKind::StorageFull`].
+        /// The kind of the earlier error, for example [`io::ErrorKind::StorageFull`].
         kind: io::ErrorKind,
     },
-    /// It was closed.
+    /// The log was closed.
     #[error("write-ahead log: closed")]
     Closed,
 }

@@ -1,4 +1,5 @@
-//! The flush thread: takes all that waits, writes it, syncs once, and answers in order.
+//! The flush thread. It takes all queued operations, writes them, syncs once, and runs their
+//! callbacks in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,10 +18,10 @@ use super::writer::Writer;
 /// Called once, on the flush thread, when the operation is durable or has failed. Must be quick.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Called with how long each fdatasync took.
+/// Called with the duration of each fdatasync.
 pub type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// One thing to write.
+/// A queued write operation.
 pub(super) enum Operation {
     Entries { entries: Vec<(u64, Bytes)>, done: Done },
     Truncate { next: u64, done: Done },
@@ -29,7 +30,7 @@ pub(super) enum Operation {
     Sync { done: Done },
 }
 
-/// The error that ended the log.
+/// The error that stopped the log.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     kind: io::ErrorKind,
@@ -50,23 +51,24 @@ impl Failure {
     }
 }
 
-/// What the callers' threads and the flush thread share.
+/// The state shared by the callers' threads and the flush thread.
 pub(super) struct State {
-    /// First entry and the index after the last, as the caller sees them: at once after the call.
+    /// The first index and, below, the index after the last, from the caller's view. Both are
+    /// updated as soon as a call returns.
     pub(super) first: u64,
     pub(super) next: u64,
     pub(super) cache: Cache,
-    /// What was written, in the order of the log's records: behind `first` and `next`.
+    /// The locations of written entries, in record order. This lags behind `first` and `next`.
     pub(super) slots: Slots,
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     pub(super) queue: Vec<Operation>,
     /// Number of operations ever queued.
     pub(super) queued: u64,
-    /// Written with the next group, or when the log is idle.
+    /// The commit marker, which is written with the next group or when the log is idle.
     pub(super) committed: Option<Bytes>,
     pub(super) failure: Option<Failure>,
     pub(super) closing: bool,
-    /// Why no next segment could be prepared.
+    /// The reason why the next segment could not be prepared.
     pub(super) low_space: Option<String>,
 }
 
@@ -82,11 +84,11 @@ enum Change {
     Purge(u64),
 }
 
-/// What the flush thread takes from the queue.
+/// A group of operations that the flush thread takes from the queue.
 struct Group {
     operations: Vec<Operation>,
     committed: Option<Bytes>,
-    /// Number of the last operation in it.
+    /// The sequence number of the last operation in the group.
     last: u64,
     closing: bool,
     idle: bool,
@@ -142,7 +144,7 @@ pub(super) fn run(
     }
 }
 
-/// A panic on the flush thread must not leave callers waiting for ever.
+/// Fails all waiting callers if the flush thread panics.
 struct PanicGuard<'a>(&'a Shared);
 
 impl Drop for PanicGuard<'_> {
@@ -153,7 +155,8 @@ impl Drop for PanicGuard<'_> {
     }
 }
 
-/// Keeps the next segment prepared, without asking a full disk again for each group.
+/// Keeps the next segment prepared, and delays retries so that a full disk is not hit for every
+/// group.
 #[derive(Default)]
 struct Preparation {
     failed_at: Option<Instant>,
@@ -162,7 +165,7 @@ struct Preparation {
 impl Preparation {
     const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-    /// After how long to try again, also when nothing is written meanwhile.
+    /// Returns the time until the next retry, which also happens when the log is idle.
     fn retry_after(&self) -> Option<Duration> {
         self.failed_at.map(|failed| Self::RETRY_AFTER.saturating_sub(failed.elapsed()))
     }
@@ -182,7 +185,7 @@ impl Preparation {
     }
 }
 
-/// Waits for something to write; `None` when it is time to prepare a segment again.
+/// Waits for operations to write. Returns `None` when it is time to retry preparing a segment.
 fn take(
     shared: &Shared,
     seal_after: Option<Duration>,
@@ -211,7 +214,7 @@ fn take(
     Some(Group { operations, committed, last: state.queued, closing: state.closing, idle })
 }
 
-/// Hands all operations to the writer. Their callbacks go to `dones`, also when one fails.
+/// Passes all operations to the writer. Their callbacks are added to `dones` even if one fails.
 fn put_all(
     writer: &mut Writer,
     operations: Vec<Operation>,
@@ -221,7 +224,7 @@ fn put_all(
     let mut changes = Vec::new();
     let mut result = Ok(());
     for operation in operations {
-        // After a failure the rest is only collected, to be told.
+        // After a failure, only collect the remaining callbacks so that they get the error.
         let failed = result.is_err();
         let mut put = |kind, index, payload: &Bytes| {
             if failed { Ok((0, 0)) } else { writer.put(kind, index, payload) }
@@ -282,7 +285,8 @@ fn sync(writer: &mut Writer, observer: Option<&SyncObserver>) -> io::Result<()> 
     Ok(())
 }
 
-/// The group is written: its entries can be read from the files and need not stay in memory.
+/// Publishes a written group. Its entries can now be read from the files and evicted from the
+/// cache.
 fn apply(shared: &Shared, writer: &mut Writer, changes: Vec<Change>, last: u64) {
     let mut state = shared.state.lock();
     state.files.extend(writer.take_opened());
@@ -296,8 +300,8 @@ fn apply(shared: &Shared, writer: &mut Writer, changes: Vec<Change>, last: u64) 
     state.cache.evict(last);
 }
 
-/// Removes the segments that hold no live entry. The purge that made them dead is durable, and
-/// the vote and all else stands at the head of every later segment.
+/// Removes the segments that hold no live entry. This is safe because the purge is durable, and
+/// every later segment starts with the vote and all other metadata.
 fn remove_purged(shared: &Shared, writer: &Writer) {
     let dead: Vec<u64> = {
         let mut state = shared.state.lock();
@@ -306,12 +310,12 @@ fn remove_purged(shared: &Shared, writer: &Writer) {
         std::mem::replace(&mut state.files, live).into_keys().collect()
     };
     if let Err(error) = writer.remove(&dead) {
-        // They cost only space, until the first purge after the next start.
+        // The segments only waste space until the first purge after the next start.
         tracing::warn!(%error, "write-ahead log: cannot remove purged segments");
     }
 }
 
-/// Ends the log: what waits and what comes later is refused.
+/// Stops the log, failing all queued and future operations.
 fn fail(shared: &Shared, dones: Vec<Done>, error: &io::Error) {
     tracing::error!(%error, "write-ahead log: a write or fsync failed, the member must stop");
     let failure = Failure::new(error);

@@ -1,30 +1,31 @@
-//! The bytes of a segment: its header, a record's header, the state record. Pure.
+//! The binary format of a segment: the segment header, record headers and the state record.
+//! Performs no I/O.
 //!
-//! docs/storage.md describes the format for readers of other versions; keep it in step.
+//! docs/storage.md documents the format for other versions; keep it up to date.
 
 use bytes::{BufMut as _, Bytes};
 
 /// First bytes of every segment.
 const MAGIC: [u8; 8] = *b"k3supWAL";
-/// The format written here, and the newest that can be read.
+/// The format version that is written, and the newest that can be read.
 pub(super) const FORMAT: u32 = 1;
-/// What a disk writes whole or not at all, in bytes.
+/// The number of bytes that a disk writes atomically.
 pub(super) const SECTOR: usize = 512;
-/// Where the records of a segment begin: its header has a sector of its own.
+/// The offset of a segment's first record. The header occupies its own sector.
 pub(super) const DATA_START: usize = SECTOR;
-/// Size of a record's header. It divides [`SECTOR`] and records are aligned to it, so that a header
-/// never lies across two sectors and is thus written whole or not at all.
+/// The size of a record header. It divides [`SECTOR`] and records are aligned to it, so a header
+/// never spans two sectors and is written atomically.
 pub(super) const RECORD_HEADER: usize = 32;
-/// Fills the gap after a payload. Not zero, and at least two of them, so that the last sector of a
-/// whole record is never taken for one that was not written.
+/// The padding after a payload. It is non-zero and at least two bytes long, so that the last sector
+/// of a complete record is never mistaken for an unwritten one.
 const PAD: [u8; RECORD_HEADER + 2] = [0xA5; RECORD_HEADER + 2];
 
-/// The segment's file name.
+/// Returns the file name of a segment.
 pub(super) fn segment_name(number: u64) -> String {
     format!("{number:016x}.wal")
 }
 
-/// The number in a segment's file name.
+/// Parses the segment number from a file name.
 pub(super) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal").filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()
@@ -41,15 +42,15 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 /// The first sector of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// Chosen by chance when the log was created; all its segments carry it.
+    /// A random ID chosen when the log was created and stored in all its segments.
     pub(super) log_id: u64,
-    /// Counts up from 1 and is never used again.
+    /// The segment number, which starts at 1 and is never reused.
     pub(super) number: u64,
     /// The file's size in bytes.
     pub(super) bytes: u64,
 }
 
-/// Why a segment header is not one.
+/// A failure to decode a segment header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HeaderFault {
     /// Not written by this program, or damaged.
@@ -79,7 +80,7 @@ impl SegmentHeader {
             return Err(short);
         };
         if magic != MAGIC {
-            return Err(HeaderFault::Invalid("it does not begin as a segment does"));
+            return Err(HeaderFault::Invalid("the file does not start with the segment signature"));
         }
         if u32_at(sector, SECTOR - 4) != Some(crc32c::crc32c(covered)) {
             return Err(HeaderFault::Invalid("the segment header's checksum is wrong"));
@@ -94,11 +95,12 @@ impl SegmentHeader {
     }
 }
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// First in every segment: all that earlier segments said, but for the entries themselves.
+    /// The first record of every segment: the metadata accumulated from earlier segments, without
+    /// their entries.
     State = 1,
     /// A log entry.
     Entry = 2,
@@ -108,11 +110,11 @@ pub(super) enum Kind {
     Vote = 4,
     /// Entries up to `index` are in a snapshot.
     Purge = 5,
-    /// How far the log is known to be committed.
+    /// The last known commit position.
     Committed = 6,
-    /// All before it is durable.
+    /// All preceding records are durable.
     Seal = 7,
-    /// The log goes on in the next segment, which exists.
+    /// The log continues in the next segment, which exists.
     End = 8,
 }
 
@@ -133,8 +135,8 @@ impl Kind {
     }
 }
 
-/// Where a record stands. It goes into the record's checksum, so that bytes that were meant for
-/// another place, segment or log are never valid here.
+/// The location of a record. It is part of the record's checksum, so bytes written for another
+/// offset, segment or log are never valid here.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) log_id: u64,
@@ -146,7 +148,7 @@ pub(super) struct Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub(super) kind: Kind,
-    /// The entry's index, or as [`Kind`] says.
+    /// The entry's index, or an index whose meaning depends on the [`Kind`].
     pub(super) index: u64,
     /// Payload size in bytes.
     pub(super) len: u32,
@@ -191,12 +193,13 @@ impl RecordHeader {
         }
     }
 
-    /// The header at `place.offset` of the whole `segment`, if there is a valid one.
+    /// Decodes the header at `place.offset` of `segment`. Returns `None` if it is invalid.
     pub(super) fn decode(segment: &[u8], place: Place) -> Option<Self> {
         Self::decode_at(segment.get(place.offset..)?, place)
     }
 
-    /// The header that `bytes`, which stand at `place`, begin with, if there is a valid one.
+    /// Decodes the header at the start of `bytes`, which are located at `place`. Returns `None` if
+    /// it is invalid.
     pub(super) fn decode_at(bytes: &[u8], place: Place) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER)?;
         if u32_at(bytes, 0)? != header_crc(place, bytes.get(4..)?) {
@@ -216,13 +219,13 @@ impl RecordHeader {
         usize::try_from(self.len).unwrap_or(usize::MAX)
     }
 
-    /// Whether `payload` is what was written.
+    /// Returns whether `payload` matches the checksum.
     pub(super) fn matches(&self, payload: &[u8]) -> bool {
         crc32c::crc32c(payload) == self.payload_crc
     }
 
-    /// Whether at least one sector of the record's body was never written. `body` is the payload
-    /// with its padding, which begins at `start` in the file.
+    /// Returns whether at least one sector of the record's body was never written. `body` is the
+    /// padded payload, located at `start` in the file.
     pub(super) fn misses_sectors(&self, body: &[u8], start: usize) -> bool {
         let (_, sectors) = body.split_at(to_sector_end(start).min(body.len()));
         let zero = sectors.chunks(SECTOR).filter(|sector| is_zero(sector)).count();
@@ -237,49 +240,50 @@ fn header_crc(place: Place, fields: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, fields)
 }
 
-/// Bytes from `offset` to the end of its sector; 0 when a sector begins there.
+/// Returns the number of bytes from `offset` to the end of its sector, or 0 at a sector boundary.
 pub(super) fn to_sector_end(offset: usize) -> usize {
     offset.next_multiple_of(SECTOR) - offset
 }
 
 /// Whether all bytes are zero.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    // A start looks at the unused megabytes of a segment: whole pages are compared much faster than bytes.
+    // Startup scans the unused megabytes of a segment, and comparing pages is much faster than
+    // comparing bytes.
     static PAGE: [u8; 4096] = [0; 4096];
     bytes.chunks(PAGE.len()).all(|chunk| PAGE.starts_with(chunk))
 }
 
-/// Number of whole sectors of a payload that are zero as written. A sector that a power cut kept
-/// from the disk is zero too; knowing how many must be tells the two apart.
+/// Counts the whole sectors of a payload that are all zero. A sector lost in a power cut also reads
+/// as zero, so this count distinguishes the two cases.
 fn zero_sectors(payload: &[u8], start: usize) -> u32 {
     let (_, sectors) = payload.split_at(to_sector_end(start).min(payload.len()));
     let zero = sectors.chunks_exact(SECTOR).filter(|sector| is_zero(sector)).count();
     u32::try_from(zero).unwrap_or(u32::MAX)
 }
 
-/// The padding after a payload of `len` bytes.
+/// Returns the padding for a payload of `len` bytes.
 pub(super) fn padding(len: usize) -> &'static [u8] {
     let pad = if len == 0 { 0 } else { (len + 2).next_multiple_of(RECORD_HEADER) - len };
     PAD.get(..pad).unwrap_or(&PAD)
 }
 
-/// Bytes that a record with `len` bytes of payload takes in its segment.
+/// Returns the size in the segment of a record with `len` bytes of payload.
 pub(super) fn record_bytes(len: usize) -> usize {
     RECORD_HEADER + len + padding(len).len()
 }
 
-/// All that a segment must know of those before it.
+/// The metadata that a segment carries over from earlier segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Meta {
     /// First index that is not purged.
     pub(super) first: u64,
     /// The index that the next entry gets.
     pub(super) next: u64,
-    /// What was handed in with the last purge.
+    /// The marker passed with the last purge.
     pub(super) marker: Option<Bytes>,
     /// The vote.
     pub(super) vote: Option<Bytes>,
-    /// How far the log is known to be committed.
+    /// The last known commit position.
     pub(super) committed: Option<Bytes>,
 }
 
@@ -315,13 +319,13 @@ impl Meta {
         rest.is_empty().then_some(Self { first, next, marker, vote, committed })
     }
 
-    /// Takes in what a record says.
+    /// Applies a record to the metadata.
     pub(super) fn apply(&mut self, kind: Kind, index: u64, payload: &Bytes) -> Result<(), String> {
         match kind {
             Kind::State => {
                 let state = Self::decode(payload).ok_or("the state record cannot be read")?;
                 if state != *self {
-                    return Err("it does not continue the segment before it".to_owned());
+                    return Err("the segment does not continue the previous segment".to_owned());
                 }
             }
             Kind::Entry if index == self.next => self.next += 1,

@@ -1,10 +1,10 @@
-//! Where each entry is: in memory, in a segment, or both. Pure.
+//! Tracks the location of each entry: in memory, in a segment, or both. Performs no I/O.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Where an entry's record is on disk.
+/// The location of an entry's record on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot {
     /// The segment.
@@ -15,25 +15,25 @@ pub(super) struct Slot {
     pub(super) len: u32,
 }
 
-/// Where the entries that were written are, in the order of the log's records.
+/// The locations of all written entries, in log order.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     first: u64,
     /// Offset and payload size of each entry.
     places: VecDeque<(u32, u32)>,
-    /// The segments that hold them, each behind the index of the first entry that went into it.
+    /// The segments that hold the entries, as pairs of first entry index and segment number.
     segments: VecDeque<(u64, u64)>,
-    /// Payload bytes of all.
+    /// The total payload size in bytes.
     bytes: u64,
 }
 
 impl Slots {
-    /// No entries; the next to come is `next`.
+    /// Creates an empty list whose first entry will have index `next`.
     pub(super) fn starting_at(next: u64) -> Self {
         Self { first: next, ..Self::default() }
     }
 
-    /// First index whose place is known.
+    /// Returns the first index with a known location.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
@@ -42,7 +42,7 @@ impl Slots {
         self.first + self.places.len() as u64
     }
 
-    /// Payload bytes of the entries.
+    /// Returns the total payload size in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -55,7 +55,7 @@ impl Slots {
         self.places.push_back((slot.offset, slot.len));
     }
 
-    /// Forgets the entries from `next` on.
+    /// Removes the entries from `next` on.
     pub(super) fn truncate(&mut self, next: u64) {
         let keep = next.saturating_sub(self.first);
         let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.places.len());
@@ -64,7 +64,7 @@ impl Slots {
         self.segments.retain(|(first, _)| *first < next && keep > 0);
     }
 
-    /// Forgets the entries up to and including `index`.
+    /// Removes the entries up to and including `index`.
     pub(super) fn purge(&mut self, index: u64) {
         let first = index.saturating_add(1);
         if first >= self.end() {
@@ -90,13 +90,14 @@ impl Slots {
         Some(Slot { segment, offset, len })
     }
 
-    /// The oldest segment that still holds a live entry.
+    /// Returns the oldest segment that still holds a live entry.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
         self.segments.front().map(|(_, segment)| *segment)
     }
 }
 
-/// The newest entries, up to the log's end. Those not yet on disk are never evicted.
+/// A cache of the newest entries, up to the end of the log. Entries that are not yet on disk are
+/// never evicted.
 #[derive(Debug)]
 pub(super) struct Cache {
     first: u64,
@@ -108,7 +109,7 @@ pub(super) struct Cache {
 #[derive(Debug)]
 struct Cached {
     payload: Bytes,
-    /// Number of the operation that appended it.
+    /// The sequence number of the operation that appended the entry.
     operation: u64,
 }
 
@@ -127,7 +128,7 @@ impl Cache {
         self.entries.get(usize::try_from(at).ok()?).map(|cached| &cached.payload)
     }
 
-    /// Forgets the entries from `next` on.
+    /// Removes the entries from `next` on.
     pub(super) fn truncate(&mut self, next: u64) {
         while self.first + self.entries.len() as u64 > next {
             match self.entries.pop_back() {
@@ -137,7 +138,7 @@ impl Cache {
         }
     }
 
-    /// Forgets the entries up to and including `index`; the log now ends before `next`.
+    /// Removes the entries up to and including `index`. `next` is the new end of the log.
     pub(super) fn purge(&mut self, index: u64, next: u64) {
         while self.first <= index && self.pop_front() {}
         if self.entries.is_empty() {
@@ -145,7 +146,7 @@ impl Cache {
         }
     }
 
-    /// Lets go of the oldest entries until the rest fits, as far as they were written by operation
+    /// Evicts the oldest entries until the rest fits, but only those appended by operation
     /// `written` or earlier.
     pub(super) fn evict(&mut self, written: u64) {
         while self.bytes > self.bytes_max

@@ -1,22 +1,23 @@
-//! The write-ahead log: the Raft log's entries and the vote of one member, on disk.
+//! The write-ahead log, which stores one member's Raft entries and vote on disk.
 //!
-//! Knows nothing of Raft: entries, vote, purge marker and committed mark are opaque bytes, entries
-//! have contiguous indexes from 0. One flush thread writes; a call returns at once, and its callback
-//! is called when one fdatasync has made it and all that waited with it durable.
+//! It is independent of Raft: entries, the vote, the purge marker and the commit marker are opaque
+//! bytes, and entries have contiguous indexes from 0. One flush thread does all writes. A call
+//! returns immediately, and its callback runs once a single fdatasync has made it durable together
+//! with all other queued operations.
 //!
 //! # Policies
 //!
-//! - **Segments** of [`WalOptions::segment_bytes`] are preallocated with `fallocate` and keep their
-//!   size for life, so that an fdatasync has no file size to write (measured on ext4: 82 µs instead
-//!   of 112). They are never used twice. The next one is prepared ahead, so that a full disk is
-//!   known of ([`Wal::low_space`]) while there is a segment's room for what must still be written.
-//! - **Every segment begins with the whole state** but for the entries (vote, purge marker, ends of
-//!   the log), so purging is deleting whole segments, oldest first, once the purge is durable.
-//! - **An error of a write or fsync ends the log**: every later call answers [`WalError::Failed`],
-//!   nothing is tried again, and the member must stop.
-//! - **Recovery** cuts what a power cut left of the last group that was being written, which was
-//!   never acknowledged. Anything else that is not as written is [`WalError::Damaged`]. The rules
-//!   by which the two are told apart are in `scan`; the format is in docs/storage.md.
+//! - **Segments** of [`WalOptions::segment_bytes`] are preallocated with `fallocate` and never
+//!   change size, so fdatasync has no file size to write (measured on ext4: 82 µs instead of 112).
+//!   They are never reused. The next segment is prepared in advance, so a full disk is detected
+//!   ([`Wal::low_space`]) while one segment of space remains for essential writes.
+//! - **Every segment starts with all metadata** (vote, purge marker, log bounds), so a purge only
+//!   deletes whole segments, oldest first, once it is durable.
+//! - **A write or fsync error stops the log**: every later call returns [`WalError::Failed`],
+//!   nothing is retried, and the member must stop.
+//! - **Recovery** discards the remains of a group that was being written during a power cut, which
+//!   was never acknowledged. Any other deviation is [`WalError::Damaged`]. `scan` has the rules
+//!   that distinguish the two cases, and docs/storage.md describes the format.
 
 use std::ops::Range;
 use std::path::Path;
@@ -49,20 +50,21 @@ use index::{Cache, Slots};
 use recover::Recovery;
 use writer::{Open, PART_NAME, Writer};
 
-/// Largest entry, vote or marker, in bytes.
+/// The maximum size of an entry, vote or marker in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How the log is kept.
+/// The options of the write-ahead log.
 #[derive(Clone)]
 pub struct WalOptions {
-    /// Size of a segment in bytes, from 4 KiB to 1 GiB; one that must hold a larger entry is larger.
+    /// The size of a segment in bytes, from 4 KiB to 1 GiB. A segment is made larger if a single
+    /// entry requires it.
     pub segment_bytes: u64,
-    /// How much of the newest entries stays in memory, in bytes.
+    /// The size in bytes of the cache of newest entries.
     pub cache_bytes: usize,
-    /// After how long without writes a mark is written that says all is durable: from then on
-    /// damage to the last entries cannot be taken for an unfinished write.
+    /// The idle time after which a seal record marks everything as durable. After that, corruption
+    /// of the last entries cannot be mistaken for an unfinished write.
     pub seal_after: Duration,
-    /// Told how long each fdatasync took.
+    /// Receives the duration of each fdatasync.
     pub observer: Option<SyncObserver>,
 }
 
@@ -77,10 +79,10 @@ impl Default for WalOptions {
     }
 }
 
-/// What a log holds when it is opened.
+/// The contents of a log at the time it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Whether the log was created just now.
+    /// Whether the log was newly created.
     pub fresh: bool,
     /// The vote last saved.
     pub vote: Option<Bytes>,
@@ -88,23 +90,23 @@ pub struct Recovered {
     pub first_index: u64,
     /// Last index held; `None` when the log holds no entry.
     pub last_index: Option<u64>,
-    /// What was handed in with the last purge.
+    /// The marker passed with the last purge.
     pub purged: Option<Bytes>,
-    /// A committed mark that was saved; not always the last.
+    /// A saved commit marker, not necessarily the latest.
     pub committed: Option<Bytes>,
 }
 
-/// The directory of a log, which nobody else can open while this lives.
+/// An exclusive lock on a log directory, held for the lifetime of this value.
 pub struct Claimed(RealDisk);
 
 impl Claimed {
-    /// Opens the log, beginning it when there is none, and reads what it holds.
+    /// Opens or creates the log and reads its contents.
     pub fn open(self, options: WalOptions) -> Result<(Wal, Recovered), WalError> {
         Wal::open_on(Arc::new(self.0), options)
     }
 }
 
-/// The log, open. Closed when dropped.
+/// An open write-ahead log. It is closed when dropped.
 pub struct Wal {
     shared: Arc<Shared>,
     log_id: u64,
@@ -113,13 +115,13 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir`, creating both when missing, and reads what it holds. Only one
-    /// process can have it open.
+    /// Opens the log in `dir`, creating both if missing, and reads its contents. Only one process
+    /// can have a log open.
     pub fn open(dir: &Path, options: WalOptions) -> Result<(Self, Recovered), WalError> {
         Self::claim(dir)?.open(options)
     }
 
-    /// Keeps others from opening the log in `dir`, which is created when missing. Reads nothing yet.
+    /// Locks the log in `dir`, creating the directory if missing. Does not read the log.
     pub fn claim(dir: &Path) -> Result<Claimed, WalError> {
         match RealDisk::open(dir) {
             Ok(disk) => Ok(Claimed(disk)),
@@ -201,16 +203,16 @@ impl Wal {
         Ok(())
     }
 
-    /// Notes how far the log is committed. Written with what is written next or when the log is
-    /// idle, never synced for its own sake: after a power cut an older mark may be found.
+    /// Records the commit position. It is written with the next group or when the log is idle, and
+    /// never triggers a sync, so an older marker may be found after a power cut.
     pub fn save_committed(&self, committed: Bytes) -> Result<(), WalError> {
         check_size(0, &committed)?;
         self.usable()?.committed = Some(committed);
         Ok(())
     }
 
-    /// Removes the entries after `last`, or all with `None`. They are gone at once; `done` is
-    /// called when that is durable.
+    /// Removes the entries after `last`, or all entries if it is `None`. The removal is visible
+    /// immediately; `done` is called when it is durable.
     pub fn truncate_after(&self, last: Option<u64>, done: Done) -> Result<(), WalError> {
         let mut state = self.usable()?;
         let next = last.map_or(0, |last| last.saturating_add(1)).clamp(state.first, state.next);
@@ -220,9 +222,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Forgets the entries up to and including `index`, which a snapshot holds, and keeps `marker`
-    /// instead. `index` may lie after the last entry: then the log is empty and goes on after it.
-    /// The files that this makes superfluous are deleted later, on the flush thread.
+    /// Removes the entries up to and including `index`, which a snapshot covers, and stores
+    /// `marker` in their place. If `index` is past the last entry, the log becomes empty and
+    /// continues after `index`. The flush thread deletes obsolete files later.
     pub fn purge_upto(&self, index: u64, marker: Bytes) -> Result<(), WalError> {
         check_size(index, &marker)?;
         let mut state = self.usable()?;
@@ -237,30 +239,30 @@ impl Wal {
         Ok(())
     }
 
-    /// Calls `done` when everything before is durable.
+    /// Calls `done` when all earlier operations are durable.
     pub fn sync(&self, done: Done) -> Result<(), WalError> {
         self.queue(self.usable()?, Operation::Sync { done });
         Ok(())
     }
 
-    /// The indexes held: first, and the one after the last.
+    /// Returns the range of indexes in the log.
     pub fn bounds(&self) -> Range<u64> {
         let state = self.shared.state.lock();
         state.first..state.next
     }
 
-    /// Payload bytes of the entries held, as far as they are written.
+    /// Returns the payload size of the entries written so far, in bytes.
     pub fn entry_bytes(&self) -> u64 {
         self.shared.state.lock().slots.bytes()
     }
 
-    /// Why the next segment could not be prepared, if so: the disk is (nearly) full, and what is
-    /// left of the current segment is all that can be written.
+    /// Returns the reason why the next segment could not be prepared, if any. The disk is then full
+    /// or nearly full, and only the rest of the current segment can be written.
     pub fn low_space(&self) -> Option<String> {
         self.shared.state.lock().low_space.clone()
     }
 
-    /// Makes all durable, marks it as complete and stops. Later calls answer [`WalError::Closed`].
+    /// Syncs and seals the log, then stops it. Later calls return [`WalError::Closed`].
     pub fn close(&self) -> Result<(), WalError> {
         self.shared.state.lock().closing = true;
         self.shared.wake.notify_one();
@@ -305,7 +307,7 @@ fn check_size(index: u64, payload: &Bytes) -> Result<(), WalError> {
     Ok(())
 }
 
-/// The first segment of a new log.
+/// Creates the first segment of a new log.
 fn begin(disk: &dyn Disk, segment_bytes: u64) -> Result<Recovery, WalError> {
     let log_id = getrandom::u64().map_err(|error| {
         WalError::io("create", disk.path())(std::io::Error::other(error.to_string()))

@@ -1,4 +1,4 @@
-//! Reading entries back: the newest from memory, older ones from the segments.
+//! Reads entries: the newest from memory, and older ones from the segments.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,25 +11,25 @@ use super::format::{Kind, Place, RECORD_HEADER, RecordHeader, record_bytes, segm
 use super::index::Slot;
 use super::{Wal, WalError};
 
-/// Entries that are read together.
+/// The source of one or more entries that are read together.
 enum Source {
     Memory(u64, Bytes),
     Disk(Run),
 }
 
-/// Records that follow each other in one segment.
+/// Consecutive records in one segment.
 struct Run {
     segment: u64,
     file: Arc<dyn DiskFile>,
     offset: u32,
-    /// Index and payload size of each.
+    /// The index and payload size of each entry.
     entries: Vec<(u64, usize)>,
     bytes: usize,
 }
 
 impl Wal {
-    /// Reads the entries of `range`, as many as fit into `bytes_max` bytes of payload but at least
-    /// one. A damaged record ends the log ([`WalError::Damaged`]).
+    /// Reads entries of `range`: as many as fit into `bytes_max` bytes of payload, but at least
+    /// one. A corrupt record stops the log ([`WalError::Damaged`]).
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, WalError> {
         let sources = {
             let state = self.shared.state.lock();
@@ -68,7 +68,7 @@ impl Wal {
                 header.kind == Kind::Entry && header.index == *index && header.matches(&payload)
             });
             if !valid {
-                let reason = format!("entry {index} is not what was written");
+                let reason = format!("entry {index} is corrupt");
                 let error = WalError::Damaged { file: path, offset: place.offset as u64, reason };
                 let failure = Failure::new(&std::io::Error::new(
                     std::io::ErrorKind::InvalidData,
@@ -122,7 +122,7 @@ fn collect(state: &State, range: Range<u64>, bytes_max: usize) -> Vec<Source> {
 }
 
 impl Run {
-    /// Takes the entry in when its record follows.
+    /// Extends the run if the entry's record directly follows it. Returns whether it did.
     fn take(&mut self, index: u64, slot: Slot, len: usize) -> bool {
         let end = u64::from(self.offset) + self.bytes as u64;
         let follows = slot.segment == self.segment && u64::from(slot.offset) == end;

@@ -1,4 +1,4 @@
-//! Reads what is on disk when the log is opened: all segments, oldest first.
+//! Recovers the log at startup by reading all segments, oldest first.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -12,15 +12,15 @@ use super::format::{
 use super::index::{Slot, Slots};
 use super::scan::{Scan, Tail, scan};
 
-/// The segments and what they say.
+/// The recovered segments and their metadata.
 pub(super) struct Recovery {
     pub(super) log_id: u64,
     pub(super) meta: Meta,
     pub(super) slots: Slots,
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
-    /// The segment to go on with, its size, and the offset to go on at.
+    /// The number and size of the segment to continue in, and the offset of the next record.
     pub(super) current: (u64, u64, usize),
-    /// The prepared segment after it, with its size.
+    /// The number and size of the prepared next segment.
     pub(super) spare: Option<(u64, u64)>,
 }
 
@@ -30,10 +30,10 @@ struct Segment {
     scan: Scan,
 }
 
-/// Reads all segments. `None` when the log was never begun.
+/// Reads all segments. Returns `None` if the log was never initialized.
 pub(super) fn recover(disk: &dyn Disk) -> Result<Option<Recovery>, WalError> {
     let mut segments = read_segments(disk)?;
-    // At most one prepared segment waits behind the last one in use.
+    // At most one prepared segment follows the last one in use.
     let spare = if segments.last().is_some_and(|last| last.scan.is_blank()) {
         segments.pop().map(|spare| (spare.header, spare.file))
     } else {
@@ -91,7 +91,7 @@ fn read_segments(disk: &dyn Disk) -> Result<Vec<Segment>, WalError> {
                 return Err(damaged(disk, None, 0, &missing));
             }
             if before.header.log_id != segment.header.log_id {
-                return Err(damaged(disk, Some(number), 0, "it belongs to another log"));
+                return Err(damaged(disk, Some(number), 0, "the segment belongs to another log"));
             }
         }
         segments.push(segment);
@@ -113,10 +113,10 @@ fn read_segment(disk: &dyn Disk, number: u64) -> Result<Segment, WalError> {
         HeaderFault::Invalid(reason) => damaged(disk, Some(number), 0, reason),
     })?;
     if header.number != number {
-        return Err(damaged(disk, Some(number), 0, "it was renamed"));
+        return Err(damaged(disk, Some(number), 0, "the file name does not match the segment number"));
     }
     if header.bytes != size {
-        let reason = format!("it has {size} bytes and should have {}", header.bytes);
+        let reason = format!("the file has {size} bytes, but should have {}", header.bytes);
         return Err(damaged(disk, Some(number), 0, &reason));
     }
     let scan = scan(header, &bytes);
@@ -126,7 +126,7 @@ fn read_segment(disk: &dyn Disk, number: u64) -> Result<Segment, WalError> {
     Ok(Segment { header, file, scan })
 }
 
-/// Takes in all records, oldest first.
+/// Replays all records, oldest first.
 fn replay(disk: &dyn Disk, segments: &[Segment]) -> Result<(Meta, Slots), WalError> {
     let mut meta = Meta::default();
     let mut slots = Slots::default();
@@ -136,7 +136,7 @@ fn replay(disk: &dyn Disk, segments: &[Segment]) -> Result<(Meta, Slots), WalErr
     for (at, (number, record)) in records.enumerate() {
         let fault = |reason: &str| damaged(disk, Some(number), record.offset, reason);
         if (record.kind == Kind::State) != (record.offset == DATA_START) {
-            return Err(fault("a segment must begin with its one state record"));
+            return Err(fault("a segment must start with exactly one state record"));
         }
         if at == 0 {
             meta = Meta::decode(&record.payload)
@@ -164,7 +164,8 @@ fn replay(disk: &dyn Disk, segments: &[Segment]) -> Result<(Meta, Slots), WalErr
     Ok((meta, slots))
 }
 
-/// Only the last segment in use may be torn or open; the one before it must have been ended.
+/// Checks that only the last segment in use is torn or open. All earlier ones must have an end
+/// record.
 fn check_ends(disk: &dyn Disk, segments: &[Segment], spare: bool) -> Result<(), WalError> {
     let Some((last, earlier)) = segments.split_last() else { return Ok(()) };
     for segment in earlier {
@@ -178,21 +179,21 @@ fn check_ends(disk: &dyn Disk, segments: &[Segment], spare: bool) -> Result<(), 
         return Err(damaged(disk, None, 0, &missing));
     }
     if last.scan.records.is_empty() && earlier.is_empty() {
-        return Err(damaged(disk, Some(last.header.number), last.scan.end, "it is empty"));
+        return Err(damaged(disk, Some(last.header.number), last.scan.end, "the segment is empty"));
     }
     Ok(())
 }
 
-/// Overwrites what is left of a torn group with zeros, so that what is written there next can be
-/// told from what was not, and makes all that was read durable: a process that was killed may have
-/// left it in the kernel only.
+/// Zeroes the remains of a torn group, so that later writes can be distinguished from unwritten
+/// space. Also syncs everything that was read, because a killed process may have left it only in
+/// the page cache.
 fn repair_tail(disk: &dyn Disk, last: &Segment) -> Result<(), WalError> {
     let path = disk.path().join(segment_name(last.header.number));
     if let Tail::Torn { written_end } = last.scan.tail {
         let from = last.scan.end;
         tracing::warn!(
             segment = %path.display(), offset = from, bytes = written_end.saturating_sub(from),
-            "write-ahead log: cut an unfinished write, which was never acknowledged"
+            "write-ahead log: discarded an unfinished write that was never acknowledged"
         );
         let zeros = vec![0; written_end.saturating_sub(from)];
         if !zeros.is_empty() {

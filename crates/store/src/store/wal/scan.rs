@@ -1,15 +1,16 @@
-//! Reads one segment's bytes: which records are in it, and how it ends. Pure.
+//! Scans the bytes of one segment for its records and classifies its tail. Performs no I/O.
 //!
-//! The hard question is what follows the last valid record. The writer gives the rules: a segment
-//! is zeros when it is created; one group of records is written and fsynced before the next is
-//! begun; a sector (512 bytes) is written whole or not at all; a record's header lies in one sector
-//! and says how much of the segment was durable before it. So a power cut can leave only
+//! The hard part is interpreting what follows the last valid record. The writer guarantees that a
+//! new segment is all zeros, that each group of records is written and fsynced before the next
+//! starts, that a sector (512 bytes) is written atomically, and that a record header lies within
+//! one sector and states how much of the segment was durable before it. A power cut can therefore
+//! leave only:
 //!
-//! - nothing but zeros: the end; or
-//! - a record of the last group some of whose sectors are still zero: torn.
+//! - zeros, which is a clean end; or
+//! - a record of the last group with some sectors still zero, which is a torn write.
 //!
-//! All else is damage: a header that is neither valid nor unwritten, a payload with a wrong
-//! checksum and no sector missing, or a later record that says that this one was durable.
+//! Anything else is corruption: a header that is neither valid nor unwritten, a payload with a
+//! wrong checksum but no missing sector, or a later record stating that this one was durable.
 
 use bytes::Bytes;
 
@@ -24,29 +25,28 @@ pub(super) struct Record {
     pub(super) offset: usize,
     pub(super) kind: Kind,
     pub(super) index: u64,
-    /// Bytes of its payload.
+    /// The payload size in bytes.
     pub(super) len: usize,
-    /// The payload in memory of its own, so that it does not keep the segment's. Of entries nothing: they are
-    /// most of the segment, and are read when they are wanted.
+    /// A copy of the payload, so that the segment buffer can be freed. Empty for entries, which
+    /// make up most of a segment and are read on demand.
     pub(super) payload: Bytes,
 }
 
-/// How the records of a segment end.
+/// The state of a segment after its last valid record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Tail {
     /// Nothing but zeros follows.
     Clean,
-    /// A group that was being written when the power was cut; what is left of it ends before
-    /// `written_end`.
+    /// A group that was being written during a power cut. Its remains end before `written_end`.
     Torn {
         /// Offset after the last byte that is not zero.
         written_end: usize,
     },
-    /// No power cut explains it.
+    /// Corruption that a power cut cannot explain.
     Damaged(String),
 }
 
-/// What a segment holds.
+/// The result of scanning a segment.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) records: Vec<Record>,
@@ -61,7 +61,7 @@ impl Scan {
         self.records.is_empty() && self.tail == Tail::Clean
     }
 
-    /// Whether the log goes on in the next segment.
+    /// Returns whether the log continues in the next segment.
     pub(super) fn is_ended(&self) -> bool {
         self.records.last().is_some_and(|record| record.kind == Kind::End)
     }
@@ -105,14 +105,14 @@ pub(super) fn scan(header: SegmentHeader, segment: &[u8]) -> Scan {
     };
     let tail = match tail {
         Tail::Torn { .. } if proves_durable(segment, place, end) => {
-            Tail::Damaged("a record is missing that was durable before later ones".to_owned())
+            Tail::Damaged("a record is missing although later records show that it was durable".to_owned())
         }
         other => other,
     };
     Scan { records, end, tail }
 }
 
-/// What it means that there is no valid record header at `end`.
+/// Classifies the tail when there is no valid record header at `end`.
 fn tail_without_header(segment: &[u8], end: usize) -> Tail {
     let rest = segment.get(end..).unwrap_or_default();
     let (same_sector, later) = rest.split_at((SECTOR - end % SECTOR).min(rest.len()));
@@ -125,13 +125,13 @@ fn tail_without_header(segment: &[u8], end: usize) -> Tail {
     Tail::Torn { written_end: written_end(segment, end) }
 }
 
-/// Offset after the last byte from `from` on that is not zero.
+/// Returns the offset after the last non-zero byte at or after `from`.
 fn written_end(segment: &[u8], from: usize) -> usize {
     let rest = segment.get(from..).unwrap_or_default();
     from + rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Whether a record after `end` says that what stood at `end` was durable when it was written.
+/// Returns whether a later record states that the data at `end` was already durable.
 fn proves_durable(segment: &[u8], place: impl Fn(usize) -> Place, end: usize) -> bool {
     (end + RECORD_HEADER..segment.len())
         .step_by(RECORD_HEADER)

@@ -1,8 +1,8 @@
-//! Puts records into segments. Used by the flush thread alone.
+//! Writes records into segments. Used only by the flush thread.
 //!
-//! Records are collected with [`Writer::put`], written with one `pwritev` per 1024 slices and made
-//! durable with one fdatasync by [`Writer::sync`]. A segment that is full is synced before anything
-//! is written into the next.
+//! Records are buffered by [`Writer::put`], written with one `pwritev` per 1024 slices, and made
+//! durable with one fdatasync by [`Writer::sync`]. A full segment is synced before anything is
+//! written to the next.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -16,13 +16,13 @@ use super::format::{
     record_bytes, segment_name,
 };
 
-/// Payloads up to this size are copied behind their header: cheaper than two more slices.
+/// Payloads up to this size are copied after their header, which is cheaper than two more slices.
 const COPY_BYTES_MAX: usize = 2048;
 
-/// A file that is being prepared; left-overs are removed when the log is opened.
+/// The name of a segment that is being prepared. Leftovers are removed when the log is opened.
 pub(super) const PART_NAME: &str = "next.part";
 
-/// A segment that may be written.
+/// A segment that is open for writing.
 pub(super) struct Open {
     pub(super) number: u64,
     pub(super) bytes: u64,
@@ -31,7 +31,7 @@ pub(super) struct Open {
 
 /// A run of bytes to write.
 enum Piece {
-    /// Of the scratch buffer.
+    /// A range of the scratch buffer.
     Scratch(Range<usize>),
     Payload(Bytes),
 }
@@ -42,22 +42,23 @@ pub(super) struct Writer {
     segment_bytes: u64,
     current: Open,
     spare: Option<Open>,
-    /// What the records up to here say.
+    /// The metadata after all records so far.
     meta: Meta,
     /// Offset of the next record.
     end: usize,
     /// Offset of the first collected record that is not yet written.
     written: usize,
-    /// Offset before which all is durable.
+    /// The offset up to which all data is durable.
     durable: usize,
     pieces: Vec<Piece>,
     scratch: Vec<u8>,
-    /// Segments begun since [`Writer::take_opened`].
+    /// The segments started since the last call to [`Writer::take_opened`].
     opened: Vec<(u64, Arc<dyn DiskFile>)>,
 }
 
 impl Writer {
-    /// Goes on at `end` of `current`, all of which is durable up to there.
+    /// Creates a writer that continues at offset `end` of `current`, which must be durable up to
+    /// there.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         log_id: u64,
@@ -104,32 +105,32 @@ impl Writer {
             Ok(Open { number, bytes, file })
         };
         made().inspect_err(|_| {
-            // Gives the space back; on failure the next opening removes it.
+            // Free the space. If this fails, the file is removed when the log is next opened.
             let _ = disk.remove(PART_NAME);
         })
     }
 
-    /// What the records so far say.
+    /// Returns the metadata after all records so far.
     pub(super) fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// The segment being written.
+    /// Returns the number of the segment being written.
     pub(super) fn segment(&self) -> u64 {
         self.current.number
     }
 
-    /// Segments begun since the last call.
+    /// Returns the segments started since the last call.
     pub(super) fn take_opened(&mut self) -> Vec<(u64, Arc<dyn DiskFile>)> {
         std::mem::take(&mut self.opened)
     }
 
-    /// Whether something was collected or written that is not durable.
+    /// Returns whether any buffered or written data is not yet durable.
     pub(super) fn is_dirty(&self) -> bool {
         self.end > self.durable
     }
 
-    /// Collects a record. Gives its segment and offset.
+    /// Buffers a record and returns its segment and offset.
     pub(super) fn put(
         &mut self,
         kind: Kind,
@@ -172,7 +173,7 @@ impl Writer {
         offset
     }
 
-    /// The scratch buffer from `from` on is to be written after the pieces so far.
+    /// Queues the scratch buffer from `from` on, after the existing pieces.
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
         match self.pieces.last_mut() {
@@ -181,7 +182,7 @@ impl Writer {
         }
     }
 
-    /// Writes what was collected, without making it durable.
+    /// Writes the buffered records without syncing.
     pub(super) fn write(&mut self) -> io::Result<()> {
         let slices: Vec<IoSlice<'_>> = self
             .pieces
@@ -201,7 +202,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what was collected and makes all that was written durable.
+    /// Writes the buffered records and syncs all written data.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.write()?;
         if self.durable < self.end {
@@ -211,7 +212,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the segment and begins the next, with room for a record of `need` bytes.
+    /// Ends the segment and starts the next, with room for a record of `need` bytes.
     fn rotate(&mut self, need: usize) -> io::Result<()> {
         let state = record_bytes(self.meta.encode().len());
         let least = (DATA_START + state + need + RECORD_HEADER) as u64;
@@ -222,7 +223,8 @@ impl Writer {
                 Self::create(&*self.disk, self.log_id, self.current.number + 1, bytes)?
             }
         };
-        // Only now, with the next one there: an end without a successor is a missing file.
+        // Write the end record only once the next segment exists, because an end without a
+        // successor indicates a missing file.
         self.push(Kind::End, 0, &Bytes::new());
         self.sync()?;
         self.opened.push((next.number, next.file.clone()));
@@ -234,13 +236,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether the next segment is there.
+    /// Returns whether the next segment exists.
     pub(super) fn is_prepared(&self) -> bool {
         self.spare.is_some()
     }
 
-    /// Prepares the next segment if it is not there, so that a full disk is known of while there
-    /// is still a segment's room, and beginning it costs no time.
+    /// Creates the next segment if it does not exist. A full disk is then detected while one
+    /// segment of space remains, and rotation takes no time.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         if self.spare.is_none() {
             let number = self.current.number + 1;

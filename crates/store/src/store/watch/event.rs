@@ -1,4 +1,4 @@
-//! An event as all its watchers share it.
+//! An event that is shared by all its watchers.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::super::types::{Event, Revision};
 
-/// An event, and its encodings once somebody made them.
+/// An event and its lazily cached encodings.
 #[derive(Debug)]
 pub struct SharedEvent {
     event: Event,
@@ -19,24 +19,24 @@ impl SharedEvent {
         Self { event, plain: OnceLock::new(), with_prev: OnceLock::new() }
     }
 
-    /// The event, with the previous pair if there is one.
+    /// Returns the event, including the previous pair if there is one.
     pub fn event(&self) -> &Event {
         &self.event
     }
 
-    /// The revision it belongs to.
+    /// Returns the revision of the event.
     pub fn revision(&self) -> Revision {
         self.event.kv.mod_revision
     }
 
-    /// The event in the encoding of whoever asks first: `encode` runs once for all watchers with
-    /// the same wish for the previous pair, and is told that wish.
+    /// Returns the encoded event. `encode` runs only once for each value of `prev_kv`, which it
+    /// receives, and its result is shared by all watchers.
     pub fn encoded(&self, prev_kv: bool, encode: impl FnOnce(&Event, bool) -> Bytes) -> Bytes {
         let slot = if prev_kv { &self.with_prev } else { &self.plain };
         slot.get_or_init(|| encode(&self.event, prev_kv)).clone()
     }
 
-    /// About how many bytes it takes to send.
+    /// Returns the approximate size of the event on the wire.
     pub(super) fn size(&self, prev_kv: bool) -> usize {
         const FIXED: usize = 48;
         let pair = self.event.kv.key.len() + self.event.kv.value.len();

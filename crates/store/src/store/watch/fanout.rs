@@ -1,5 +1,5 @@
-//! Which watchers want a key, found without asking each: single keys and prefixes, which nearly
-//! all watchers are, by hashing; other intervals one distinct interval after the other.
+//! Finds the watchers of a key without checking each one. Single keys and prefixes, which cover
+//! nearly all watchers, are hashed; other distinct intervals are scanned in order.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::super::mvcc::contains;
 use super::super::types::KeyRange;
 
-/// A watcher's place in the hub.
+/// The index of a watcher in the hub.
 pub(super) type Slot = usize;
 
-/// How a range is looked up.
+/// The kind of a range, which determines how it is looked up.
 enum Shape {
     Key(Bytes),
     Prefix(Bytes),
@@ -22,7 +22,7 @@ impl Shape {
     fn of(range: &KeyRange) -> Self {
         match (range.key.as_ref(), range.end.as_ref()) {
             (_, []) => Self::Key(range.key.clone()),
-            // All keys: the prefix of nothing.
+            // All keys: the empty prefix.
             ([0], [0]) => Self::Prefix(Bytes::new()),
             (key, end) if is_prefix(key, end) => Self::Prefix(range.key.clone()),
             _ => Self::Interval(range.key.clone(), range.end.clone()),
@@ -30,8 +30,8 @@ impl Shape {
     }
 }
 
-/// Whether `[key, end)` is what begins with `key`: `end` is `key` with its last byte that is not
-/// 0xff raised by one and the rest cut off.
+/// Returns whether `[key, end)` is exactly the keys with the prefix `key`. In that case `end` is
+/// `key` truncated after its last byte other than 0xff, with that byte incremented.
 fn is_prefix(key: &[u8], end: &[u8]) -> bool {
     match (key.iter().rposition(|byte| *byte != 0xff), end.split_last()) {
         (Some(at), Some((last, head))) => {
@@ -41,12 +41,12 @@ fn is_prefix(key: &[u8], end: &[u8]) -> bool {
     }
 }
 
-/// The watchers by what they want.
+/// An index of watchers by key range.
 #[derive(Debug, Default)]
 pub(super) struct Fanout {
     keys: HashMap<Bytes, Vec<Slot>>,
     prefixes: HashMap<Bytes, Vec<Slot>>,
-    /// How many distinct prefixes there are of each length.
+    /// The number of distinct prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     intervals: BTreeMap<(Bytes, Bytes), Vec<Slot>>,
 }
@@ -96,7 +96,7 @@ impl Fanout {
         }
     }
 
-    /// Calls `found` with each watcher that wants `key`.
+    /// Calls `found` for each watcher whose range contains `key`.
     pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(Slot)) {
         for slot in self.keys.get(key).into_iter().flatten() {
             found(*slot);
@@ -121,7 +121,7 @@ impl Fanout {
     }
 }
 
-/// Takes one watcher out; gives whether none is left.
+/// Removes one watcher and returns whether the list is now empty.
 fn drop_slot(slots: Option<&mut Vec<Slot>>, slot: Slot) -> bool {
     slots.is_some_and(|slots| {
         slots.retain(|other| *other != slot);
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     fn some_range() -> impl Strategy<Value = KeyRange> {
-        // Few letters, so that ranges and keys meet; 0xff and 0 for the edges.
+        // Use few letters so that ranges and keys overlap, plus 0xff and 0 for the edge cases.
         let letter = || prop_oneof![Just(b'a'), Just(b'b'), Just(0xff), Just(0)];
         (vec(letter(), 1..4), vec(letter(), 0..4), 0..4).prop_map(|(key, end, kind)| {
             let end = match kind {

@@ -1,6 +1,6 @@
-//! All watchers of a member: the place of each in history, and the mark that something it wants
-//! has happened. The applier holds the state's lock when it calls; the hub's own lock is inside of
-//! it, never around it.
+//! The registry of a member's watchers, with each one's position in history and a flag for pending
+//! events. The applier calls it while holding the state's lock, so the hub's lock is always taken
+//! inside the state's lock.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::fanout::{Fanout, Slot};
 use super::ring::{RevisionEvents, Ring};
 use super::{SharedEvent, WatchRequest};
 
-/// A stream's number in the hub.
+/// The ID of a stream in the hub.
 pub(super) type StreamId = u64;
 
 /// One watcher.
@@ -22,26 +22,26 @@ pub(super) type StreamId = u64;
 pub(super) struct Watcher {
     pub(super) request: WatchRequest,
     pub(super) stream: StreamId,
-    /// The next revision it wants: everything before was delivered or is of no interest.
+    /// The next revision to deliver. All earlier ones were delivered or are irrelevant.
     pub(super) next: Revision,
-    /// Whether it waits in its stream's line, because there may be something from `next` on.
+    /// Whether the watcher is in its stream's queue, because it may have events from `next` on.
     pub(super) is_behind: bool,
-    /// The compaction that it came too late for.
+    /// The compaction revision, if the watcher's start revision was already compacted.
     pub(super) compacted: Option<Revision>,
 }
 
-/// One stream.
+/// The queue of one stream.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    /// Watchers that are behind, the one that waits longest first.
+    /// The watchers that are behind, longest-waiting first.
     pub(super) behind: VecDeque<Slot>,
     pub(super) wake: Arc<Notify>,
 }
 
-/// What is behind the hub's lock.
+/// The state protected by the hub's lock.
 #[derive(Debug, Default)]
 pub(super) struct Inner {
-    /// The revision that all marks are set for.
+    /// The revision up to which all watchers' flags are current.
     pub(super) published: Revision,
     pub(super) ring: Ring,
     fanout: Fanout,
@@ -91,7 +91,7 @@ impl Inner {
         self.free.push(slot);
     }
 
-    /// Puts a watcher at the end of its stream's line and wakes the stream.
+    /// Appends a watcher to its stream's queue and wakes the stream.
     pub(super) fn queue(&mut self, slot: Slot) {
         let Some(watcher) = self.watchers.get(slot).and_then(Option::as_ref) else { return };
         if let Some(line) = self.lines.get_mut(&watcher.stream) {
@@ -100,7 +100,7 @@ impl Inner {
         }
     }
 
-    /// Marks the watchers that want one of the events.
+    /// Flags and queues the watchers that match any of the events.
     fn mark(&mut self, revision: &RevisionEvents) {
         let mut fresh = Vec::new();
         for event in &revision.events {
@@ -130,8 +130,8 @@ pub(crate) struct WatchHub {
 }
 
 impl WatchHub {
-    /// Whether anybody wants events. Only turns true while the state's lock is held for reading,
-    /// so that no revision falls between its answer and a new watcher.
+    /// Returns whether any watcher exists. This becomes true only while the state's lock is held
+    /// for reading, so no revision is missed between this check and a new watcher.
     pub(crate) fn has_watchers(&self) -> bool {
         self.has_watchers.load(Ordering::Acquire)
     }
@@ -140,12 +140,12 @@ impl WatchHub {
         self.inner.lock()
     }
 
-    /// How many watchers have something to be told yet.
+    /// Returns the number of watchers with undelivered events.
     pub(crate) fn behind(&self) -> usize {
         self.inner.lock().lines.values().map(|line| line.behind.len()).sum()
     }
 
-    /// Sets what [`WatchHub::has_watchers`] says from what there is.
+    /// Recomputes the result of [`WatchHub::has_watchers`].
     pub(super) fn note_watchers(&self, inner: &mut Inner) {
         let any = inner.watchers.len() > inner.free.len();
         self.has_watchers.store(any, Ordering::Release);
@@ -154,7 +154,7 @@ impl WatchHub {
         }
     }
 
-    /// Takes in the events of all revisions up to `revision`, in order.
+    /// Publishes the events of all revisions up to `revision`, in order.
     pub(crate) fn publish(&self, revision: Revision, events: impl Iterator<Item = Event>) {
         let mut inner = self.inner.lock();
         let mut events = events.peekable();
@@ -168,14 +168,16 @@ impl WatchHub {
             inner.mark(&all);
             inner.ring.push(all);
         }
-        // Without watchers nothing is recorded: a ring that lacks the latest would hide it.
+        // Events are not recorded without watchers, and a ring that lacks the latest revision would
+        // hide it.
         if inner.ring.last() != Some(revision) {
             inner.ring.clear();
         }
         inner.published = revision;
     }
 
-    /// The state was replaced by one at `revision`: what lies between is read from its history.
+    /// Handles replacement of the state by one at `revision`. Watchers read the skipped revisions
+    /// from its history.
     pub(crate) fn reset(&self, revision: Revision) {
         let mut inner = self.inner.lock();
         inner.ring.clear();

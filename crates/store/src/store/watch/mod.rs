@@ -1,14 +1,14 @@
-//! Watching: every change of a range of keys, in order, none left out, from any revision that is
-//! not compacted.
+//! Watches deliver every change to a key range, in order and without gaps, from any revision that
+//! is not compacted.
 //!
-//! There is no queue per watcher, hence nothing that can overflow, and the applier never waits. A
-//! watcher is a place in history (the next revision it wants) and a mark whether something it
-//! wants has happened since. The applier sets the mark and wakes the stream; the stream's own task
-//! then reads on from that place: from the ring of recent revisions, whose events are built once
-//! and shared, or from the store's history when it fell behind the ring. Knows no gRPC.
+//! There is no queue per watcher, so nothing can overflow and the applier never waits. A watcher is
+//! a position in history (its next revision) and a flag for pending events. The applier sets the
+//! flag and wakes the stream. The stream's task then reads from that position, either from the ring
+//! of recent revisions, whose events are built once and shared, or from the store's history if it
+//! fell behind the ring. This module is independent of gRPC.
 //!
-//! `event` and `ring` (what is shared), `fanout` (who wants a key), `hub` (the places and marks),
-//! `stream` (what a client's connection holds).
+//! `event` and `ring` hold the shared events, `fanout` finds the watchers of a key, `hub` holds
+//! positions and flags, and `stream` is the handle of a client's connection.
 
 mod event;
 mod fanout;
@@ -21,34 +21,34 @@ pub(crate) use self::hub::WatchHub;
 pub use self::stream::{Delivery, Subscribed, WatchStream};
 use super::types::{KeyRange, Revision};
 
-/// A watcher's number on its stream.
+/// The ID of a watcher within its stream.
 pub type WatchId = i64;
 
-/// What a watcher wants.
+/// The parameters of a watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchRequest {
-    /// The number the client chose; 0 lets the stream choose, from 0 upward.
+    /// The ID chosen by the client. If 0, the stream assigns one, counting up from 0.
     pub watch_id: WatchId,
-    /// Which keys. An empty key stands for the first of all.
+    /// The keys to watch. An empty key means the smallest key.
     pub range: KeyRange,
-    /// First revision wanted; 0 is the next one.
+    /// The first revision to deliver. 0 means the next revision.
     pub start_revision: Revision,
-    /// Whether the client wants the previous pairs. Events carry them in any case; the deliveries
-    /// say whether to send them.
+    /// Whether the client wants previous pairs. Events always carry them; each delivery says
+    /// whether to send them.
     pub prev_kv: bool,
-    /// Leave puts out.
+    /// Whether to omit puts.
     pub no_put: bool,
-    /// Leave deletions out.
+    /// Whether to omit deletions.
     pub no_delete: bool,
 }
 
-/// Why a watcher is refused. The texts are etcd's cancel reasons.
+/// A failure to create a watcher. The messages are etcd's cancel reasons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The start revision is negative.
     #[error("mvcc: required revision has been compacted")]
     NegativeRevision,
-    /// The number is taken on this stream.
+    /// The watch ID is already in use on this stream.
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
     /// The range holds no key.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use super::super::types::Revision;
 use super::SharedEvent;
 
-/// Most revisions held.
+/// The maximum number of revisions in the ring.
 const REVISIONS_MAX: usize = 8192;
 
-/// Most bytes of keys and values held (most of them shared with the store), by estimate.
+/// The maximum estimated size of the keys and values in the ring, most of which are shared with the
+/// store.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What one revision changed, in order.
+/// The events of one revision, in order.
 #[derive(Debug)]
 pub(super) struct RevisionEvents {
     pub(super) revision: Revision,
@@ -33,7 +34,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Adds the latest revision; the oldest go.
+    /// Appends the latest revision and evicts the oldest ones if necessary.
     pub(super) fn push(&mut self, revision: Arc<RevisionEvents>) {
         if self.revisions.back().is_some_and(|last| last.revision + 1 != revision.revision) {
             self.clear();
@@ -46,18 +47,18 @@ impl Ring {
         }
     }
 
-    /// The latest revision held.
+    /// Returns the latest revision in the ring.
     pub(super) fn last(&self) -> Option<Revision> {
         self.revisions.back().map(|last| last.revision)
     }
 
-    /// Forgets all.
+    /// Removes all revisions.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// The revisions from `from` on, up to about `events_max` events; nothing when `from` is older
-    /// than what is held.
+    /// Returns the revisions from `from` on, up to about `events_max` events. Returns `None` if
+    /// `from` is older than the ring.
     pub(super) fn since(
         &self,
         from: Revision,

@@ -13,46 +13,49 @@ use super::fanout::Slot;
 use super::hub::{StreamId, Watcher};
 use super::{SharedEvent, WatchError, WatchId, WatchRequest};
 
-/// Events that are looked through in one go.
+/// The number of events scanned in one step.
 const EVENTS_STEP: usize = 4096;
 
-/// Times a pull may look through [`EVENTS_STEP`] events in vain before it lets other tasks run.
+/// The number of times a pull may scan [`EVENTS_STEP`] events without a match before it yields to
+/// other tasks.
 const ROUNDS_MAX: usize = 4;
 
-/// What a stream has for its client.
+/// A message from a watch stream for its client.
 #[derive(Clone, Debug)]
 pub enum Delivery {
     /// Whole revisions, in order.
     Events {
-        /// Whose.
+        /// The watcher that receives the events.
         watch_id: WatchId,
-        /// What happened; never empty.
+        /// The events. Never empty.
         events: Vec<Arc<SharedEvent>>,
-        /// All that the watcher wants up to this revision has been delivered with this.
+        /// The revision up to which the watcher has received all its events, including this
+        /// delivery.
         revision: Revision,
-        /// Whether it asked for the previous pairs.
+        /// Whether the watcher requested the previous pairs.
         prev_kv: bool,
     },
-    /// The watcher is gone: the revision it wants next is compacted.
+    /// The watcher was cancelled because its next revision is compacted.
     Compacted {
-        /// Whose.
+        /// The cancelled watcher.
         watch_id: WatchId,
         /// The revision of the compaction.
         compact_revision: Revision,
     },
 }
 
-/// A watcher that was made.
+/// A newly created watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subscribed {
-    /// Its number on the stream.
+    /// The ID of the watcher within its stream.
     pub watch_id: WatchId,
-    /// The store's revision at that moment: without a start revision, it sees all after it.
+    /// The store's revision at creation. Without a start revision, the watcher sees all later
+    /// revisions.
     pub revision: Revision,
 }
 
-/// The watchers of one connection. One task subscribes, waits for [`WatchStream::ready`] and pulls
-/// with [`WatchStream::next_batch`] until that gives nothing. Dropping it ends its watchers.
+/// The watchers of one connection. One task subscribes, waits for [`WatchStream::ready`], and calls
+/// [`WatchStream::next_batch`] until it returns `None`. Dropping the stream cancels its watchers.
 #[derive(Debug)]
 pub struct WatchStream {
     state: Arc<State>,
@@ -60,7 +63,7 @@ pub struct WatchStream {
     wake: Arc<Notify>,
     watchers: BTreeMap<WatchId, Slot>,
     next_id: WatchId,
-    /// The last pull ended early, to let other tasks run.
+    /// Whether the last pull ended early to yield to other tasks.
     is_tired: bool,
 }
 
@@ -70,9 +73,9 @@ impl WatchStream {
         Self { state, id, wake, watchers: BTreeMap::new(), next_id: 0, is_tired: false }
     }
 
-    /// Adds a watcher. Its first delivery comes from a later [`WatchStream::next_batch`], so that
-    /// the answer to this call can be sent before. One whose start revision is compacted is made,
-    /// and then delivered as compacted.
+    /// Adds a watcher. Its first delivery comes from a later [`WatchStream::next_batch`], so the
+    /// response to this call can be sent first. A watcher whose start revision is compacted is
+    /// created and then reported as compacted.
     pub fn subscribe(&mut self, request: WatchRequest) -> Result<Subscribed, WatchError> {
         let mut request = request;
         if request.start_revision < 0 {
@@ -118,7 +121,7 @@ impl WatchStream {
         Ok(self.next_id - 1)
     }
 
-    /// Ends a watcher; gives whether there was one of this number.
+    /// Cancels a watcher and returns whether it existed.
     pub fn cancel(&mut self, watch_id: WatchId) -> bool {
         let Some(slot) = self.watchers.remove(&watch_id) else { return false };
         let hub = self.state.hub();
@@ -128,13 +131,12 @@ impl WatchStream {
         true
     }
 
-    /// The numbers of its watchers.
+    /// Returns the IDs of the stream's watchers.
     pub fn watch_ids(&self) -> impl Iterator<Item = WatchId> {
         self.watchers.keys().copied()
     }
 
-    /// Waits until [`WatchStream::next_batch`] may have something. May be dropped and called again
-    /// without losing anything.
+    /// Waits until [`WatchStream::next_batch`] may return a delivery. This method is cancel safe.
     pub async fn ready(&self) {
         if self.is_tired {
             tokio::task::yield_now().await;
@@ -148,9 +150,10 @@ impl WatchStream {
         self.state.hub().lock().lines.get(&self.id).is_some_and(|line| !line.behind.is_empty())
     }
 
-    /// The next delivery: of the watcher that waits longest, whole revisions of about `bytes_max`
-    /// bytes, at least one. `None` when all watchers are up to date, or when much was looked through
-    /// in vain: [`WatchStream::ready`] then lets other tasks run and returns.
+    /// Returns the next delivery for the longest-waiting watcher: at least one whole revision, up
+    /// to about `bytes_max` bytes. Returns `None` if all watchers are up to date, or after scanning
+    /// many events without a match, in which case [`WatchStream::ready`] yields to other tasks and
+    /// then returns.
     pub fn next_batch(&mut self, bytes_max: usize) -> Option<Delivery> {
         for _ in 0..ROUNDS_MAX {
             self.is_tired = false;
@@ -185,7 +188,7 @@ impl WatchStream {
         None
     }
 
-    /// Takes the watcher that waits longest out of the line.
+    /// Removes the longest-waiting watcher from the queue.
     fn take_work(&self) -> Option<Work> {
         let mut inner = self.state.hub().lock();
         loop {
@@ -198,7 +201,7 @@ impl WatchStream {
         }
     }
 
-    /// Notes how far a watcher has seen; it goes to the end of the line if there is more.
+    /// Records a watcher's progress and requeues it if it is still behind.
     fn give_back(&self, work: &Work, seen: Revision) {
         let mut inner = self.state.hub().lock();
         let published = inner.published;
@@ -221,14 +224,14 @@ impl WatchStream {
         Ok(batch)
     }
 
-    /// The revision up to which **all** watchers of the stream were given everything, if they all
-    /// were: then a progress answer may carry it, sent after what was pulled. `None` when one is
-    /// behind, or waits for a revision yet to come.
+    /// Returns the revision up to which **all** watchers of the stream have received their events.
+    /// A progress response may carry it if sent after the pulled deliveries. Returns `None` if any
+    /// watcher is behind or waits for a future revision.
     pub fn synced_revision(&self) -> Option<Revision> {
         self.synced(self.watchers.values())
     }
 
-    /// The same for one watcher.
+    /// Like `synced_revision`, for a single watcher.
     pub fn synced_revision_of(&self, watch_id: WatchId) -> Option<Revision> {
         self.synced([self.watchers.get(&watch_id)?])
     }
@@ -266,7 +269,7 @@ struct Work {
     recent: Option<Vec<Arc<super::ring::RevisionEvents>>>,
 }
 
-/// What a watcher is about to be given.
+/// The events being collected for one delivery.
 struct Batch<'w> {
     request: &'w WatchRequest,
     events: Vec<Arc<SharedEvent>>,
@@ -280,7 +283,7 @@ impl<'w> Batch<'w> {
         Self { request: &work.request, events: Vec::new(), seen, bytes_left: bytes_max.max(1) }
     }
 
-    /// Adds what the watcher wants of a revision. Gives whether there is room for more.
+    /// Adds the matching events of a revision. Returns whether there is room for more.
     fn add(&mut self, revision: Revision, events: &[Arc<SharedEvent>]) -> bool {
         for event in events {
             if self.wants(event) {

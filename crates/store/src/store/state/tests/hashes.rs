@@ -1,4 +1,4 @@
-//! The hash of the key space, against numbers that etcd 3.4.23 gave for the same history
+//! Tests the key-space hash against values that etcd 3.4.23 returned for the same history
 //! (`etcdctl endpoint hashkv --rev …`).
 
 use super::*;
@@ -57,7 +57,7 @@ fn the_hash_is_that_of_etcd_with_the_same_history() {
     ];
     for (revision, hashes) in after {
         bench.compact(revision).unwrap();
-        // Whether memory was given back already makes no difference.
+        // The hash must not depend on whether compacted versions were already freed.
         assert_hashes(&bench, hashes);
         while bench.state.trim(1) {}
         assert_hashes(&bench, hashes);

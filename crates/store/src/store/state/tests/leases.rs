@@ -1,4 +1,4 @@
-//! Leases, alarms and the records beside the key space.
+//! Tests of leases, alarms and system records.
 
 use super::*;
 use crate::limits::LEASE_TTL_SECONDS_MAX;

@@ -1,4 +1,4 @@
-//! The state machine against etcd's rules, one by one, and against a naive model.
+//! Tests of the state machine against etcd's individual rules and against a naive model.
 
 mod hashes;
 mod leases;
@@ -17,7 +17,7 @@ use crate::store::types::{
     TxnOutcome,
 };
 
-/// A state with short words for commands. Panics on a refusal where none is expected.
+/// A state with shorthand methods for commands. They panic on unexpected errors.
 pub(super) struct Bench {
     pub(super) state: std::sync::Arc<State>,
     index: u64,
@@ -80,7 +80,7 @@ impl Bench {
         self.state.range(query)
     }
 
-    /// The keys that a query finds.
+    /// Returns the keys that a query finds.
     pub(super) fn keys(&self, query: &RangeQuery) -> Vec<String> {
         names(&self.range(query).unwrap())
     }

@@ -1,4 +1,4 @@
-//! Reading with every option.
+//! Tests of all range options.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ fn orders_by_each_field_before_the_limit() {
     assert_eq!(by(SortTarget::Value, SortOrder::Ascend), ["c", "b", "d"]);
 }
 
-/// As etcd 3.4 to 3.6.
+/// Matches etcd 3.4 to 3.6.
 #[test]
 fn a_field_without_an_order_orders_what_the_limit_and_one_more_left() {
     let bench = filled();
@@ -115,7 +115,7 @@ fn a_long_range_is_one_revision_while_writes_and_compactions_go_on() {
     let going = Arc::new(());
     let written = Arc::downgrade(&going);
     std::thread::scope(|scope| {
-        // An assertion that fails drops it too.
+        // Move it here, so that a failed assertion also drops it and stops the writer.
         let going = going;
         scope.spawn(|| {
             for round in 1.. {

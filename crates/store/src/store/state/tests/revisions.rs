@@ -1,4 +1,4 @@
-//! How revisions are counted, and what a transaction sees.
+//! Tests of revision numbering and of what a transaction sees.
 
 use super::*;
 use crate::store::mvcc::validate;

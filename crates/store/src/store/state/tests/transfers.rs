@@ -1,4 +1,4 @@
-//! Out into records and in again: snapshots and checkpoints.
+//! Tests of exporting and importing records for snapshots and checkpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ fn gather(all: impl Iterator<Item = Result<Record, Replaced>>) -> Stored {
     let mut stored = Stored::new();
     for record in all {
         let Record { key, value } = record.unwrap();
-        assert_eq!(stored.insert(key, value.unwrap()), None, "a record came twice");
+        assert_eq!(stored.insert(key, value.unwrap()), None, "duplicate record");
     }
     stored
 }
@@ -29,7 +29,7 @@ pub(super) fn store(into: &mut Stored, changes: impl Iterator<Item = Result<Reco
     }
 }
 
-/// All that two equal states have in common.
+/// Asserts that two states are observably equal.
 pub(super) fn assert_equal(one: &State, other: &State) {
     let all = query("\0", "\0");
     assert_eq!(one.applied(), other.applied());
@@ -52,7 +52,7 @@ pub(super) fn assert_equal(one: &State, other: &State) {
     }
 }
 
-/// A bench with something of everything.
+/// Returns a state that contains data of every kind.
 fn filled() -> Bench {
     let mut bench = Bench::new();
     bench.grant(7, 60).unwrap();
@@ -88,7 +88,7 @@ fn an_import_of_an_export_is_equal() {
     let bench = filled();
     let stored = gather(bench.state.export());
     assert_equal(&State::import(stored.clone()).unwrap(), &bench.state);
-    // In any order.
+    // The order of the records does not matter.
     assert_equal(&State::import(stored.into_iter().rev()).unwrap(), &bench.state);
     assert_equal(&State::import(gather(Bench::new().state.export())).unwrap(), &State::new());
 }
@@ -167,7 +167,7 @@ fn dirty_records_keep_a_checkpoint_up_to_date() {
         store(&mut stored, changes);
         assert_equal(&State::import(stored.clone()).unwrap(), &bench.state);
     }
-    // Nothing that was forgotten is left behind.
+    // No compacted version remains in the checkpoint.
     while bench.state.trim(100) {}
     store(&mut stored, bench.state.take_dirty().unwrap());
     assert_eq!(stored, gather(bench.state.export()));
@@ -204,7 +204,7 @@ fn dirty_records_are_complete_under_concurrent_writes() {
         });
         while !writer.is_finished() {
             store(&mut stored, state.take_dirty().unwrap());
-            // Each is a state of its own.
+            // Every intermediate checkpoint is a valid state.
             State::import(stored.clone()).unwrap().hash_kv(0).unwrap();
         }
     });

@@ -1,4 +1,4 @@
-//! What watchers are given, and when.
+//! Tests of which events watchers receive, and when.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn watch(key: &str, end: &str, start_revision: Revision) -> WatchRequest {
     WatchRequest { range: range(key, end), start_revision, ..WatchRequest::default() }
 }
 
-/// An event in short: `2+a=1` is a put, `3-a` a deletion, `(…)` the value before.
+/// Formats an event compactly: `2+a=1` is a put, `3-a` a deletion, and `(…)` the previous value.
 fn short(event: &Event) -> String {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let prev =
@@ -30,7 +30,7 @@ fn short(event: &Event) -> String {
     }
 }
 
-/// Pulls everything there is: pairs of watcher and its events in short.
+/// Drains the stream and returns each watch ID with its formatted events.
 fn pull(stream: &mut WatchStream) -> Vec<(WatchId, Vec<String>)> {
     let mut all = Vec::new();
     while let Some(delivery) = stream.next_batch(PLENTY) {
@@ -47,7 +47,7 @@ fn pull(stream: &mut WatchStream) -> Vec<(WatchId, Vec<String>)> {
     all
 }
 
-/// The events of a stream with one watcher.
+/// Drains a stream with one watcher and returns its formatted events.
 fn events(stream: &mut WatchStream) -> Vec<String> {
     pull(stream).into_iter().flat_map(|(_, events)| events).collect()
 }
@@ -237,7 +237,7 @@ fn a_slow_watcher_catches_up_and_misses_nothing() {
     let mut bench = Bench::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("a", "", 0)).unwrap();
-    // More than the ring of recent revisions holds.
+    // Write more revisions than the ring of recent revisions holds.
     let count = 20_000;
     for value in 0..count {
         bench.put("a", &value.to_string());
@@ -300,7 +300,7 @@ fn watchers_that_come_and_go_between_revisions_miss_none() {
         bench.put("a", "1");
         assert_eq!(events(&mut stream).len(), 1);
         drop(stream);
-        // Nobody watches: this is not recorded, and must not be taken for nothing.
+        // With no watchers this event is not recorded, but a later watcher must still get it.
         bench.put("a", "2");
         let mut stream = bench.state.watch_stream();
         stream.subscribe(watch("a", "", bench.state.revision())).unwrap();
@@ -338,7 +338,7 @@ fn concurrent_writers_readers_and_streams_see_one_history() {
                 let mut next = 2;
                 let mut stream = state.watch_stream();
                 while next < WRITES + 2 {
-                    // Now and then on a new stream, from where the old one ended.
+                    // Periodically switch to a new stream that resumes where the old one ended.
                     if next % 500 == 2 || stream.watch_ids().next().is_none() {
                         stream = state.watch_stream();
                         stream.subscribe(watch("k", "l", next)).unwrap();

@@ -1,4 +1,5 @@
-//! Damage: whatever byte changes, the log holds exactly what was acknowledged, or refuses.
+//! Corruption tests: whichever byte changes, the log either holds exactly the acknowledged data or
+//! refuses to open.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::store::wal::writer::PART_NAME;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// The files of a log that went through `calls`; all of it acknowledged, closed or killed.
+/// Runs `calls`, waits for all acknowledgements, closes or kills the log, and returns its files and
+/// model.
 fn written(calls: &[Call], closed: bool) -> (Files, Model) {
     let mut driver = Driver::new(MemDisk::default());
     for call in calls {
@@ -25,7 +27,7 @@ fn written(calls: &[Call], closed: bool) -> (Files, Model) {
     (driver.disk.files(), state)
 }
 
-/// Gives whether it was refused.
+/// Asserts that the log matches `state` or is rejected. Returns whether it was rejected.
 fn check(files: &Files, state: &Model, what: &str) -> bool {
     match reread(&MemDisk::with(files.clone())) {
         Ok(found) => {
@@ -78,7 +80,7 @@ proptest! {
             let mut changed = files.clone();
             changed.get_mut(name).unwrap().truncate(cut);
             let refused = check(&changed, &state, &format!("{name} shortened to {cut}"));
-            // One that was still being prepared is no part of the log.
+            // A segment that was still being prepared is not part of the log.
             prop_assert!(refused || files[name].len() <= cut || name == PART_NAME, "{}", name);
         }
     }
@@ -89,7 +91,7 @@ fn every_bit_of_acknowledged_records_counts() {
     let entries = vec![(100, None), (700, Some(0)), (1500, None)];
     let (files, state) = written(&[Call::Vote(3), Call::Append(entries)], true);
     let content = &files["0000000000000001.wal"];
-    // All bytes that are not zero belong to a record or a header: each must be missed.
+    // Every non-zero byte belongs to a record or header, so changing it must be detected.
     let used = content.iter().filter(|byte| **byte != 0).count();
     let refused = each_byte(&files, &state, 1, |byte| {
         if *byte != 0 {
@@ -102,7 +104,7 @@ fn every_bit_of_acknowledged_records_counts() {
 
 #[test]
 fn a_changed_zero_is_no_torn_write() {
-    // The last group, with nothing after it that says that it was durable.
+    // This is the last group, and no later record proves that it was durable.
     let entries = vec![(700, None), (2000, Some(0))];
     let (files, state) = written(&[Call::Append(entries)], false);
     let refused = each_byte(&files, &state, 3, |byte| *byte ^= 0x40);
@@ -124,7 +126,8 @@ fn a_lost_sector_is_noticed_by_what_follows_it() {
             changed.get_mut(name).unwrap()[at..at + 512].fill(0);
             let lost = changed != files;
             let nothing_after = lost && !content[at + 512..].iter().any(|byte| *byte != 0);
-            // The very last sector of the log is all there is of the last group.
+            // The last sector of the log holds the entire last group, so losing it looks like a
+            // torn write.
             let is_tail = nothing_after && files.keys().rev().nth(1) == Some(name);
             if lost && !is_tail {
                 assert!(check(&changed, &state, &format!("{name} sector {at}")));

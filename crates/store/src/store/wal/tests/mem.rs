@@ -1,4 +1,5 @@
-//! A disk in memory that records what is asked of it, so that its power can be cut at any point.
+//! An in-memory disk that records its operations, so that a power cut can be simulated at any
+//! point.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -12,7 +13,7 @@ use rand::rngs::StdRng;
 use crate::store::wal::disk::{Disk, DiskFile};
 use crate::store::wal::format::SECTOR;
 
-/// What was asked. Files are known by a number, as by an inode.
+/// A recorded disk operation. Files are identified by number, like inodes.
 #[derive(Clone, Debug)]
 pub(super) enum Op {
     Create { file: usize, name: String, bytes: usize },
@@ -28,7 +29,7 @@ struct Inner {
     ops: Vec<Op>,
     names: BTreeMap<String, usize>,
     files: Vec<Vec<u8>>,
-    /// How many more operations succeed, by the kind of operation that then fails.
+    /// The injected fault: the kind of operation that fails, and after how many successes.
     fault: Option<Fault>,
 }
 
@@ -50,7 +51,7 @@ struct Fault {
 pub(super) struct MemDisk(Arc<Mutex<Inner>>);
 
 impl MemDisk {
-    /// A disk with these files, as if they had always been there.
+    /// Creates a disk on which these files are already durable.
     pub(super) fn with(files: BTreeMap<String, Vec<u8>>) -> Self {
         let mut inner = Inner::default();
         for (name, content) in files {
@@ -60,8 +61,8 @@ impl MemDisk {
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// The disk as the kernel shows it after `ops`, none of it lost: a process was killed, not the
-    /// machine. What was not synced still is not.
+    /// Returns the disk as the kernel shows it after `ops`, as if only the process was killed.
+    /// Nothing is lost, but unsynced data remains unsynced.
     pub(super) fn after(ops: &[Op]) -> Self {
         let mut inner = Inner { ops: ops.to_vec(), ..Inner::default() };
         for op in ops {
@@ -77,13 +78,13 @@ impl MemDisk {
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// What is there now, durable or not.
+    /// Returns the current files, whether durable or not.
     pub(super) fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let inner = self.0.lock();
         inner.names.iter().map(|(name, file)| (name.clone(), inner.files[*file].clone())).collect()
     }
 
-    /// How many operations were recorded.
+    /// Returns the number of recorded operations.
     pub(super) fn len(&self) -> usize {
         self.0.lock().ops.len()
     }
@@ -97,7 +98,7 @@ impl MemDisk {
         self.0.lock().fault = Some(Fault { at, after, kind });
     }
 
-    /// Makes everything work again.
+    /// Clears the injected fault.
     pub(super) fn mend(&self) {
         self.0.lock().fault = None;
     }
@@ -202,8 +203,8 @@ impl DiskFile for MemFile {
     }
 }
 
-/// What a disk may hold after its power was cut after `ops`: all that was synced, and of the rest
-/// an arbitrary choice of sectors and of the first directory changes.
+/// Returns a possible disk image after a power cut following `ops`: all synced data, a random
+/// subset of the unsynced sectors, and a random prefix of the unsynced directory changes.
 pub(super) fn image(start: &BTreeMap<String, Vec<u8>>, ops: &[Op], rng: &mut StdRng) -> MemDisk {
     let mut files: Vec<Vec<u8>> = Vec::new();
     let mut names = BTreeMap::new();

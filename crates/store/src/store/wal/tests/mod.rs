@@ -1,4 +1,4 @@
-//! Tests of the log: against a model, under power cuts, with damage, on a real directory.
+//! Tests of the log: against a model, under power cuts, with corruption, and on a real directory.
 
 mod damage;
 mod mem;
@@ -77,7 +77,7 @@ fn purging_deletes_whole_segments() {
     let before = driver.disk.files().len();
     driver.run(&Call::Purge(4));
     driver.run(&Call::Wait);
-    // The purge's files go after its answer, before the next group's.
+    // Purged files are deleted after the purge is acknowledged, but before the next group is.
     driver.run(&Call::Vote(1));
     driver.run(&Call::Wait);
     let after = driver.disk.files().len();
@@ -91,7 +91,7 @@ fn one_sync_covers_all_that_waits_and_answers_come_in_order() {
     let big = WalOptions { segment_bytes: 1 << 20, ..options() };
     let (wal, _) = Wal::open_on(Arc::new(disk.clone()), big).unwrap();
     wait(&wal);
-    // The flush thread is held in a callback while the others queue up.
+    // Block the flush thread in a callback while the other operations queue up.
     let (release, gate) = mpsc::channel::<()>();
     let (entered, inside) = mpsc::channel();
     let hold: super::Done = Box::new(move |_| {
@@ -189,7 +189,8 @@ fn a_full_disk_is_known_of_before_the_log_ends() {
             Err(error) => break error,
         }
     };
-    // The current segment and the prepared one were used up; the warning came in between.
+    // The current and the prepared segment were both filled, and the low-space warning appeared in
+    // between.
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(index > 7 && wal.low_space().is_some(), "{index}");
     drop(wal);

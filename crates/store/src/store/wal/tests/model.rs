@@ -1,4 +1,4 @@
-//! What a log must hold after a sequence of calls.
+//! A model of the log's expected contents after a sequence of calls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use proptest::prelude::*;
 use super::mem::MemDisk;
 use crate::store::wal::{Recovered, Wal, WalError, WalOptions};
 
-/// A call.
+/// A call to the log.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    /// Entries of these sizes and this fill.
+    /// Append entries with these sizes and fill bytes.
     Append(Vec<(usize, Option<u8>)>),
-    /// Keep all but so many.
+    /// Remove this many entries from the end.
     Truncate(u64),
-    /// Purge all but so many; negative: beyond the end.
+    /// Purge all but this many entries. A negative number purges beyond the end.
     Purge(i64),
     Vote(u8),
     Committed(u8),
-    /// Wait until all is durable.
+    /// Wait until everything is durable.
     Wait,
     /// Close and open again.
     Reopen,
@@ -34,7 +34,7 @@ pub(super) fn calls(count: usize) -> impl Strategy<Value = Vec<Call>> {
         2 => 400usize..3000,
         1 => 3000usize..9000,
     ];
-    // Entries full of one byte, zero above all, are what the torn-write rules must stand.
+    // Entries filled with one byte, especially zero, are the hard case for torn-write detection.
     let fill = prop_oneof![3 => Just(None), 1 => Just(Some(0)), 1 => Just(Some(0xA5))];
     let call = prop_oneof![
         10 => proptest::collection::vec((size, fill), 1..6).prop_map(Call::Append),
@@ -48,7 +48,7 @@ pub(super) fn calls(count: usize) -> impl Strategy<Value = Vec<Call>> {
     proptest::collection::vec(call, 1..count)
 }
 
-/// What the log holds.
+/// The expected contents of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Model {
     pub(super) first: u64,
@@ -103,20 +103,20 @@ pub(super) fn options() -> WalOptions {
     }
 }
 
-/// An operation was acknowledged after so many operations of the disk, and the log held the state
-/// with this number.
+/// An acknowledgement: the number of disk operations before it, and the index of the log state that
+/// it covers.
 pub(super) type Ack = (usize, usize);
 
 /// Drives a log and its model together.
 pub(super) struct Driver {
     pub(super) disk: MemDisk,
     wal: Option<Wal>,
-    /// Operations of the disk until the log was open.
+    /// The number of disk operations that had run when the log finished opening.
     pub(super) opened: usize,
     /// All states the log went through, one per entry and call.
     pub(super) states: Vec<Model>,
     pub(super) acks: Arc<parking_lot::Mutex<Vec<Ack>>>,
-    /// Makes payloads differ.
+    /// A counter that makes payloads distinct.
     serial: u64,
 }
 
@@ -203,7 +203,7 @@ impl Driver {
     }
 }
 
-/// Waits until all is durable.
+/// Waits until everything is durable.
 pub(super) fn wait(wal: &Wal) {
     let (sender, receiver) = mpsc::channel();
     wal.sync(Box::new(move |result| sender.send(result).unwrap())).unwrap();
@@ -222,7 +222,7 @@ pub(super) fn payload(serial: u64, size: usize, fill: Option<u8>) -> Bytes {
         .collect()
 }
 
-/// Opens what is on `disk` and reads it all.
+/// Opens the log on `disk` and reads all its contents.
 pub(super) fn reread(disk: &MemDisk) -> Result<Model, WalError> {
     let (wal, recovered) = Wal::open_on(Arc::new(disk.clone()), options())?;
     Model::read(&wal, &recovered)

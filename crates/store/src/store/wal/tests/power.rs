@@ -1,5 +1,5 @@
-//! Power cuts: whatever part of the unsynced writes reaches the disk, nothing that was acknowledged
-//! is lost and the log opens.
+//! Power-cut tests: whichever unsynced writes reach the disk, the log opens and no acknowledged
+//! data is lost.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use super::mem::{MemDisk, image};
 use super::model::{Call, Driver, Model, calls, reread};
 
-/// The number of the newest state that was acknowledged before the cut.
+/// Returns the index of the newest state that was acknowledged before the cut.
 fn acknowledged(driver: &Driver, cut: usize) -> usize {
     let acks = driver.acks.lock();
     acks.iter().filter(|(at, _)| *at <= cut).map(|(_, state)| *state).max().unwrap_or(0)
@@ -32,7 +32,7 @@ fn check(driver: &Driver, seed: u64, cuts: usize) {
             found.next,
             found.vote,
         );
-        // A second cut while the first is being repaired, and a third start.
+        // Cut the power again during the repair, then start a third time.
         let repair = disk.ops();
         let second = image(&start, &repair[..rng.random_range(0..=repair.len())], &mut rng);
         let again: Model = reread(&second).unwrap_or_else(|error| panic!("second cut: {error}"));
@@ -53,8 +53,8 @@ proptest! {
         check(&driver, seed, 24);
     }
 
-    /// A process that is killed leaves unsynced writes in the kernel; the next one reads them,
-    /// goes on, and only then the power is cut.
+    /// A killed process leaves unsynced writes in the page cache. The next process reads them and
+    /// continues, and only then is the power cut.
     #[test]
     fn nor_after_a_kill_before_it(before in calls(12), after in calls(12), seed in any::<u64>()) {
         let mut driver = Driver::new(MemDisk::default());

@@ -1,4 +1,4 @@
-//! Random commands and queries over few keys, so that they meet.
+//! Generates random commands and queries over a few keys, so that they overlap.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -16,7 +16,7 @@ pub(super) fn some_range() -> impl Strategy<Value = KeyRange> {
     (some_key(), end).prop_map(|(key, end)| KeyRange { key, end })
 }
 
-/// A revision, old, present or future, relative to the present when it is used.
+/// Generates a revision that may be past, current or future at the time it is used.
 fn some_revision() -> impl Strategy<Value = Revision> {
     prop_oneof![4 => Just(0), 4 => 1..30_i64]
 }
@@ -88,7 +88,8 @@ fn some_compare() -> impl Strategy<Value = Compare> {
     (some_range(), op, target).prop_map(|(range, op, target)| Compare { range, op, target })
 }
 
-/// Also such transactions as etcd's gate refuses, because a state machine must not depend on it.
+/// Generates transactions, including ones that etcd's request validation rejects, because the state
+/// machine must not rely on it.
 fn some_txn() -> impl Strategy<Value = Txn> {
     let plain = || {
         prop_oneof![
@@ -118,8 +119,9 @@ pub(super) fn some_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// `ignore_*` on a key that an earlier operation of the same transaction deleted is the one case
-/// that etcd leaves open (it panics); its gate lets no such transaction in.
+/// Returns whether a command may hit the one case that etcd leaves undefined (it panics):
+/// `ignore_*` on a key deleted earlier in the same transaction. etcd's request validation rejects
+/// such transactions.
 pub(super) fn is_open(command: &Command) -> bool {
     fn keeps(ops: &[TxnOp]) -> bool {
         ops.iter().any(|op| match op {

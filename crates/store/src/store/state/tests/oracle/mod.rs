@@ -1,4 +1,4 @@
-//! The store against a naive model, in one long property.
+//! A property test that compares the store with a naive model.
 
 mod commands;
 mod model;
@@ -16,7 +16,7 @@ use crate::store::mvcc::contains;
 use crate::store::types::Event;
 use crate::store::watch::{Delivery, WatchRequest, WatchStream};
 
-/// A watcher, what it was to be given from where, and what it was given.
+/// A watcher with its range, start revision and received events.
 struct Watched {
     stream: WatchStream,
     range: KeyRange,
@@ -38,8 +38,8 @@ impl Watched {
     }
 }
 
-/// Previous pairs may be left out once compacted, and so may a change that another of the same key
-/// followed in the same revision, as with etcd; all else must be equal.
+/// Asserts that a watcher received the model's events. As in etcd, compaction may remove previous
+/// pairs, and changes that were overwritten in the same revision.
 fn assert_given(watched: &Watched, model: &Model) {
     let expected: Vec<_> = model
         .changes

@@ -1,4 +1,4 @@
-//! The naive model: the list of all changes, searched from the start for every question.
+//! The naive model: a list of all changes that is scanned from the start for every query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use super::super::*;
 use crate::store::mvcc::contains;
 use crate::store::types::{Event, EventKind, OpOutcome, SortOrder, SortTarget};
 
-/// Every change that was ever made, and nothing else.
+/// A model that stores every change ever made.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) changes: Vec<Event>,
@@ -20,7 +20,7 @@ impl Model {
         Self { revision: 1, compact_revision: -1, ..Self::default() }
     }
 
-    /// What a revision sees.
+    /// Returns the pairs visible at a revision.
     fn at(&self, revision: Revision) -> BTreeMap<Bytes, KeyValue> {
         let mut seen = BTreeMap::new();
         for event in self.changes.iter().filter(|event| event.kv.mod_revision <= revision) {
@@ -82,7 +82,7 @@ impl Model {
             SortTarget::Value => kvs.sort_by_key(|pair| pair.value.clone()),
         }
         if query.order == SortOrder::Descend {
-            // Equal ones stay in the order of keys: turn round groups, not pairs.
+            // Equal pairs stay in key order, so reverse the groups and not the pairs within them.
             kvs.reverse();
             let group = |pair: &KeyValue| match query.target {
                 SortTarget::Key => (0, pair.key.clone()),
@@ -128,7 +128,8 @@ impl Model {
         }
     }
 
-    /// The branches, nested ones replaced by what is taken of them.
+    /// Evaluates the comparisons and returns the chosen branch, with nested transactions resolved
+    /// too.
     fn resolve(&self, txn: &Txn) -> (bool, Vec<Resolved>) {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
@@ -182,7 +183,7 @@ impl Model {
         Ok(TxnOutcome { revision: self.revision, succeeded, responses })
     }
 
-    /// The revision inside a transaction that began at `begin`.
+    /// Returns the current revision inside a transaction that started at `begin`.
     fn head(&self, begin: Revision) -> Revision {
         begin + i64::from(self.changes.last().is_some_and(|event| event.kv.mod_revision > begin))
     }
@@ -258,7 +259,7 @@ impl Model {
 
     pub(super) fn apply(&mut self, command: &Command) -> Outcome {
         match command {
-            // Inside a transaction the key is looked for first.
+            // Check the lease here, because a transaction would check the key first.
             Command::Put(put) if put.lease != 0 && !self.leases.contains(&put.lease) => {
                 Err(StoreError::LeaseNotFound)
             }
