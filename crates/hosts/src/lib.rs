@@ -1,6 +1,6 @@
-//! The effects of the control half: [`remote`] reaches a host, [`host`] is what the executor can do
-//! there, [`run`] gathers, plans and executes. [`control`]: this machine, as templates may ask it.
-//! [`lab`]: loopback hosts to try it all on.
+//! The side-effecting parts of the orchestrator. [`remote`] connects to hosts, [`host`] is the
+//! executor that runs on them, and [`run`] gathers facts, plans and executes. [`control`] gives
+//! templates access to the control node, and [`lab`] provides loopback hosts for trying things out.
 
 pub mod control;
 pub mod host;

@@ -1,4 +1,4 @@
-//! What a server answers, for the lookup `url`.
+//! HTTP requests for the `url` lookup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,18 +7,18 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::template::Request;
 
-/// Asks the server, on a thread of its own: a template is rendered in one go.
+/// Sends the request on a separate thread, because template rendering is synchronous.
 pub(super) fn fetch(request: &Request) -> Result<Vec<u8>, String> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| error.to_string())?.block_on(answer(request))
     };
     let done = std::thread::scope(|scope| scope.spawn(work).join());
-    done.unwrap_or_else(|_| Err("the request broke off".to_owned()))
+    done.unwrap_or_else(|_| Err("the request thread panicked".to_owned()))
         .map_err(|why| format!("{}: {why}", without_login(&request.url)))
 }
 
-/// The address without a user and password in it.
+/// Returns the URL with any user name and password removed.
 fn without_login(url: &str) -> String {
     let place = url.split_once("://").and_then(|(scheme, rest)| {
         let end = rest.find('/').unwrap_or(rest.len());
@@ -30,7 +30,7 @@ fn without_login(url: &str) -> String {
 
 async fn answer(request: &Request) -> Result<Vec<u8>, String> {
     let failed = |error: reqwest::Error| {
-        // Its own words have the address, which may hold a password.
+        // The error's message includes the URL, which may contain a password.
         let error = error.without_url();
         std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
     };
@@ -49,12 +49,12 @@ async fn answer(request: &Request) -> Result<Vec<u8>, String> {
     }
     let answer = call.send().await.map_err(failed)?;
     if !answer.status().is_success() {
-        return Err(format!("the answer is {}", answer.status()));
+        return Err(format!("the server responded with {}", answer.status()));
     }
     answer.bytes().await.map(|bytes| bytes.to_vec()).map_err(failed)
 }
 
-/// Whom to trust: those whom the machine trusts.
+/// Builds a TLS configuration that trusts the system's root certificates.
 fn trust(check: bool) -> Result<ClientConfig, String> {
     if !check {
         return Err(

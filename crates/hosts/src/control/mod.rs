@@ -1,5 +1,5 @@
-//! The control machine, as templates may ask it: files, the environment, commands, servers, vault
-//! passwords, and a project's own plugins in Python.
+//! Gives templates access to the control node: files, environment variables, commands, URLs, vault
+//! passwords and the project's custom Python plugins.
 
 mod fetch;
 mod plugins;
@@ -18,20 +18,20 @@ use crate::template::{Entry, Outside, Plugin, Request};
 use crate::vault::Vault;
 use plugins::Plugins;
 
-/// Largest file that a template reads, in bytes.
+/// The maximum size of a file that a template can read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// This machine.
+/// The control node, as seen by template lookups and plugins.
 #[derive(Debug)]
 pub struct ControlMachine {
     vault: Vault,
-    /// Where commands run: the playbook's directory.
+    /// The working directory for commands, which is the playbook's directory.
     directory: PathBuf,
     plugins: Mutex<Plugins>,
 }
 
 impl ControlMachine {
-    /// This machine, with the passwords of `vault`, for a playbook in `directory`.
+    /// Creates the lookup context for a playbook in `directory`, using the passwords in `vault`.
     pub fn new(vault: Vault, directory: &Path) -> Self {
         let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
         let plugins = Mutex::new(Plugins::new(directory));
@@ -78,7 +78,7 @@ impl Outside for ControlMachine {
             is_directory,
             is_link: itself.is_symlink(),
             is_mount,
-            // A link that leads nowhere has none.
+            // A dangling symlink has no device or inode number.
             id: target.map_or((0, 0), |target| (target.dev(), target.ino())),
         })
     }
@@ -134,11 +134,11 @@ impl Outside for ControlMachine {
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .output()
-            .map_err(|error| format!("`{command}` does not run: {error}"))?;
+            .map_err(|error| format!("cannot run `{command}`: {error}"))?;
         if !output.status.success() {
-            return Err(format!("`{command}` failed on the control machine: {}", output.status));
+            return Err(format!("`{command}` failed on the control node: {}", output.status));
         }
-        String::from_utf8(output.stdout).map_err(|_| format!("`{command}` prints no UTF-8 text"))
+        String::from_utf8(output.stdout).map_err(|_| format!("the output of `{command}` is not valid UTF-8"))
     }
 
     fn fetch(&self, request: &Request) -> Result<Vec<u8>, String> {

@@ -1,5 +1,5 @@
-//! A project's own filters, tests and lookups, which are Python: one process runs them all, from the first
-//! that is wanted to the end of the run.
+//! Runs a project's custom Python filters, tests and lookups. A single Python process serves all of
+//! them, from first use until the end of the run.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write as _};
@@ -10,10 +10,10 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::template::Plugin;
 
-/// What the process runs.
+/// The script that the Python process runs.
 const PROGRAM: &str = include_str!("plugins.py");
 
-/// The plugins of a playbook's directory.
+/// The plugins available in a playbook's directory.
 #[derive(Debug)]
 pub(super) struct Plugins {
     directory: PathBuf,
@@ -30,7 +30,7 @@ struct Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may wait for the next line; both fail only when it is gone already.
+        // The process may be waiting for input. Both calls fail only if it has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -49,7 +49,8 @@ impl Plugins {
         Self { directory: directory.to_owned(), process: None, known: HashMap::new() }
     }
 
-    /// Whether there is one of this name. Python is asked only where there may be.
+    /// Returns whether the named plugin exists. Python is queried only if such a plugin could
+    /// exist.
     pub(super) fn has(&mut self, kind: Plugin, name: &str) -> bool {
         let folder = format!("{}_plugins", kind_name(kind));
         let is_near = [self.directory.as_path(), Path::new(".")]
@@ -70,7 +71,7 @@ impl Plugins {
         found
     }
 
-    /// What it gives.
+    /// Calls a plugin and returns its result.
     pub(super) fn call(
         &mut self,
         kind: Plugin,
@@ -82,7 +83,7 @@ impl Plugins {
             "directory": self.directory, "kind": kind_name(kind), "name": name,
             "arguments": arguments, "named": named,
         });
-        self.ask(&asked).map_err(|why| format!("the {} `{name}`: {why}", kind_name(kind)))
+        self.ask(&asked).map_err(|why| format!("{} plugin `{name}`: {why}", kind_name(kind)))
     }
 
     fn ask(&mut self, question: &Json) -> Result<Json, String> {
@@ -96,7 +97,7 @@ impl Plugins {
             .and_then(|()| process.output.read_line(&mut line));
         if !matches!(answered, Ok(length) if length > 0) {
             self.process = None;
-            return Err("Python ended before it answered".to_owned());
+            return Err("the Python process exited before responding".to_owned());
         }
         let mut answer: Json = serde_json::from_str(&line).map_err(|error| error.to_string())?;
         match answer.get("error").and_then(Json::as_str) {
@@ -113,9 +114,9 @@ fn start() -> Result<Process, String> {
         .stdout(Stdio::piped())
         .spawn();
     let mut child =
-        started.map_err(|error| format!("it needs Python on the control machine: {error}"))?;
+        started.map_err(|error| format!("Python is required on the control node: {error}"))?;
     match (child.stdin.take(), child.stdout.take()) {
         (Some(input), Some(output)) => Ok(Process { child, input, output: BufReader::new(output) }),
-        _ => Err("Python does not listen".to_owned()),
+        _ => Err("cannot open pipes to the Python process".to_owned()),
     }
 }

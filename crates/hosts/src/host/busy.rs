@@ -1,28 +1,31 @@
-//! Whether an executor is changing this host right now. Each holds a shared lock on the file of its
-//! own binary while it makes changes: the lock ends with the process, whatever became of who called
-//! it, and a caller that lost its link can wait until the executor it left behind is through.
+//! Detects whether an executor is currently changing this host.
+//!
+//! Each executor holds a shared lock on its own binary while it makes changes. The lock is released
+//! when the process exits, regardless of what happened to its caller, so a caller that lost its
+//! connection can wait for the orphaned executor to finish.
 
 use std::fs::File;
 use std::time::{Duration, Instant};
 
 use rustix::fs::FlockOperation;
 
-/// How often is looked whether the others are through.
+/// The interval between checks for whether other executors have finished.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Says that changes are being made, until it is dropped. `None` where that cannot be said.
+/// Marks the host as being changed until the returned file is dropped. Returns `None` if the lock
+/// cannot be taken.
 pub(crate) fn begin() -> Option<File> {
     let file = own()?;
     rustix::fs::flock(&file, FlockOperation::LockShared).ok()?;
     Some(file)
 }
 
-/// Waits until no executor makes changes; whether that was so within `limit`.
+/// Waits until no executor is making changes. Returns `false` if `limit` expires first.
 pub(crate) fn wait(limit: Duration) -> bool {
     let Some(file) = own() else { return true };
     let begun = Instant::now();
     loop {
-        // Given back at once, with the file.
+        // The lock is released on return, when the file is closed.
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {}
             Ok(()) | Err(_) => return true,
@@ -34,7 +37,7 @@ pub(crate) fn wait(limit: Duration) -> bool {
     }
 }
 
-/// The file of this binary, the same for all executors that were pushed to one place.
+/// Opens the running binary, which is the same file for all executors pushed to the same path.
 fn own() -> Option<File> {
     File::open("/proc/self/exe").ok()
 }
@@ -47,7 +50,7 @@ mod tests {
     fn who_makes_changes_is_waited_for() {
         let busy = begin().unwrap();
         let second = begin();
-        assert!(second.is_some(), "two may make changes");
+        assert!(second.is_some(), "two executors can hold the lock at once");
         assert!(!wait(Duration::ZERO));
         drop(second);
         let waiting = std::thread::spawn(|| wait(Duration::from_secs(600)));

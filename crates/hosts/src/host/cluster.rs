@@ -1,4 +1,4 @@
-//! The host's node: what its data directory and its supervisor say, asked by the node's own client.
+//! Queries the data directory and supervisor of the node on this host, using the node's client.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
 use crate::rpc::client::{TlsFiles, connect};
 
-/// To [`crate::protocol::Read::Disk`]. Blocks.
+/// Handles [`crate::protocol::Read::Disk`]. Blocks the thread.
 pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     client::disk_view(Path::new(data_dir)).map_err(|error| HostError::io("read", data_dir, &error))
 }
 
-/// To [`crate::protocol::Read::LogEnd`]. Blocks.
+/// Handles [`crate::protocol::Read::LogEnd`]. Blocks the thread.
 pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<crate::cluster::restore::LogEnd>> {
     let data = crate::node::identity::DataDir::new(data_dir);
     let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
@@ -33,51 +33,51 @@ pub(super) fn tls_files(data_dir: &str) -> TlsFiles {
     }
 }
 
-/// To [`crate::protocol::Read::StoreHash`].
+/// Handles [`crate::protocol::Read::StoreHash`].
 pub(crate) async fn store_hash(
     data_dir: &str,
     endpoint: &str,
     revision: i64,
 ) -> HostResult<(i64, u32)> {
     let failed =
-        |why: String| HostError::other(format!("cannot ask {endpoint} for its hash: {why}"));
+        |why: String| HostError::other(format!("cannot get the store hash from {endpoint}: {why}"));
     let client = connect(&[endpoint.to_owned()], Some(&tls_files(data_dir)));
     match client.map_err(|error| failed(chain(&error)))?.hash_at(revision).await {
         Some(answer) => answer.map_err(|status| failed(status.message().to_owned())),
-        None => Err(failed("no answer".to_owned())),
+        None => Err(failed("no response".to_owned())),
     }
 }
 
-/// To [`crate::protocol::Read::Cluster`].
+/// Handles [`crate::protocol::Read::Cluster`].
 pub(crate) async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<ClusterView>>> {
     match client::cluster_view(Path::new(data_dir), supervisor).await {
         Ok(view) => Ok(view.map(Box::new)),
-        Err(error) => Err(HostError::other(format!("cannot ask the node: {}", chain(&error)))),
+        Err(error) => Err(HostError::other(format!("cannot query the node: {}", chain(&error)))),
     }
 }
 
-/// To [`crate::protocol::Read::Ready`].
+/// Handles [`crate::protocol::Read::Ready`].
 pub(crate) async fn ready(data_dir: &str, supervisor: &str, timeout_ms: u64) -> Result<(), String> {
     client::ready(Path::new(data_dir), supervisor, Duration::from_millis(timeout_ms)).await
 }
 
-/// Makes [`crate::protocol::Change::RemoveMember`].
+/// Applies [`crate::protocol::Change::RemoveMember`].
 pub(crate) async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostResult<()> {
     client::remove_member(Path::new(data_dir), supervisor, id)
         .await
         .map_err(|error| HostError::other(format!("cannot remove member {id}: {}", chain(&error))))
 }
 
-/// Makes [`crate::protocol::Change::HandOver`].
+/// Applies [`crate::protocol::Change::HandOver`].
 pub(crate) async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
     client::hand_over(Path::new(data_dir), supervisor)
         .await
-        .map_err(|error| HostError::other(format!("no other server takes over: {}", chain(&error))))
+        .map_err(|error| HostError::other(format!("cannot transfer leadership to another server: {}", chain(&error))))
 }
 
-/// Makes [`crate::protocol::Change::ForgetNode`].
+/// Applies [`crate::protocol::Change::ForgetNode`].
 pub(crate) async fn forget_node(data_dir: &str, supervisor: &str, name: &str) -> HostResult<()> {
     client::delete_node(Path::new(data_dir), supervisor, name)
         .await
-        .map_err(|error| HostError::other(format!("cannot forget node {name}: {}", chain(&error))))
+        .map_err(|error| HostError::other(format!("cannot delete node {name}: {}", chain(&error))))
 }

@@ -1,5 +1,4 @@
-//! Commands: argv without a shell, output capped, and an end for the whole process group when the
-//! time is over.
+//! Runs commands without a shell, caps their output and kills the whole process group on timeout.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,22 +21,24 @@ use crate::limits::OUTPUT_BYTES_MAX;
 use crate::protocol::error::HostResult;
 use crate::protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
 
-/// For a command that names no time of its own.
+/// The timeout for commands that do not specify one.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
 
-/// How often a program that is still being written is tried again, …
+/// The number of attempts to start a program that is still open for writing.
 const BUSY_TRIES: usize = 100;
 
-/// … and after which pause.
+/// The delay between attempts to start a program that is still open for writing.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long output is still read after the command ended, in case a child of it keeps the pipe.
+/// The time to keep reading output after the command exits, in case one of its children holds the
+/// pipe open.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 
-/// Where administrators' tools are; a non-login shell's `PATH` often lacks the last two.
+/// The directories that hold administration tools. A non-login shell's `PATH` often lacks the last
+/// two.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Runs `spec` and says how it ended; a status other than 0 is no error here.
+/// Runs `spec` and returns its output and status. A non-zero status is not an error.
 pub(crate) async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let began = SystemTime::now();
     let ready = ready(spec)?;
@@ -51,7 +52,7 @@ pub(crate) async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let stdin = child.stdin.take();
     let input = spec.stdin.clone();
     let feed = tokio::spawn(async move {
-        // A command that does not read its input is no failure: its status tells.
+        // A command may ignore its input. Only its exit status indicates failure.
         if let (Some(mut stdin), Some(input)) = (stdin, input) {
             let _ = stdin.write_all(&input).await;
         }
@@ -87,8 +88,8 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// `spec` with what only the host knows put in: the environment's values, and the path of the script,
-/// which is removed with the second part. `None` when there is nothing of that.
+/// Returns `spec` with environment variables and the script's path substituted, along with the
+/// temporary script, which is deleted on drop. Returns `None` if there is nothing to substitute.
 fn ready(spec: &CommandSpec) -> HostResult<Option<(CommandSpec, Option<TempPath>)>> {
     if !spec.expand && spec.script.is_none() {
         return Ok(None);
@@ -113,7 +114,7 @@ fn ready(spec: &CommandSpec) -> HostResult<Option<(CommandSpec, Option<TempPath>
     Ok(Some((ready, file)))
 }
 
-/// `word` with a home directory for a `~` at its start.
+/// Expands a leading `~` in `word` to a home directory.
 fn with_home(word: String, known: impl Fn(&str) -> Option<String>) -> String {
     let Some(rest) = word.strip_prefix('~') else { return word };
     let (name, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -124,7 +125,7 @@ fn with_home(word: String, known: impl Fn(&str) -> Option<String>) -> String {
     home.map_or(word.clone(), |home| format!("{}{rest}", home.trim_end_matches('/')))
 }
 
-/// A program of a moment, in a file that only its user can read.
+/// Writes a script to a temporary file that only its owner can read.
 fn written(script: &[u8]) -> HostResult<TempPath> {
     let write = || -> io::Result<TempPath> {
         let mut file = tempfile::Builder::new()
@@ -137,7 +138,7 @@ fn written(script: &[u8]) -> HostResult<TempPath> {
     write().map_err(|error| HostError::io("write", "a script", &error))
 }
 
-/// Makes [`crate::protocol::Change::Run`].
+/// Applies [`crate::protocol::Change::Run`].
 pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
     if !spec.strict {
         return run(spec).await;
@@ -146,31 +147,32 @@ pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
     if output.status == 0 && !output.timed_out {
         return Ok(output);
     }
-    // What a tool says of its failure is said as it is.
+    // Pass on the tool's error output unchanged.
     let said =
         [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text).into_owned());
     let said = said.iter().map(|text| text.trim()).find(|text| !text.is_empty());
     let message = match said {
         Some(said) if !output.timed_out => said.to_owned(),
-        _ if output.timed_out => format!("{} took too long", program(spec)),
-        _ => format!("{} ended with status {}", program(spec), output.status),
+        _ if output.timed_out => format!("{} timed out", program(spec)),
+        _ => format!("{} exited with status {}", program(spec), output.status),
     };
     Err(HostError::other(message))
 }
 
-/// Runs `spec`; any end but status 0 is an error that begins with `cannot <what>`.
+/// Runs `spec` and requires exit status 0. Any other outcome is an error that starts with
+/// `cannot <what>`.
 pub(crate) async fn succeed(spec: &CommandSpec, what: &str) -> HostResult<Output> {
     let output = run(spec).await?;
     if output.timed_out {
         let message =
-            format!("cannot {what}: {} took longer than {} ms", program(spec), spec.timeout_ms);
+            format!("cannot {what}: {} timed out after {} ms", program(spec), spec.timeout_ms);
         return Err(HostError::new(HostErrorKind::Timeout, message));
     }
     if output.status != 0 {
         let said = String::from_utf8_lossy(&output.stderr);
         let said = said.trim();
         let reason = if said.is_empty() {
-            format!("{} ended with status {}", program(spec), output.status)
+            format!("{} exited with status {}", program(spec), output.status)
         } else {
             said.to_owned()
         };
@@ -183,7 +185,7 @@ fn program(spec: &CommandSpec) -> &str {
     spec.argv.first().map_or("", String::as_str)
 }
 
-/// Where programs are looked for.
+/// Returns the search path for programs.
 fn search_path() -> String {
     match std::env::var("PATH") {
         Ok(path) if !path.is_empty() => format!("{path}:{SEARCH_PATH}"),
@@ -191,7 +193,7 @@ fn search_path() -> String {
     }
 }
 
-/// Whether a program called `name` would be found.
+/// Returns whether the program `name` is on the search path.
 pub(crate) fn finds(name: &str) -> bool {
     std::env::split_paths(&search_path()).any(|dir| dir.join(name).is_file())
 }
@@ -230,8 +232,8 @@ async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
     })
 }
 
-/// Starts it. A program that was written a moment ago may still be open for writing: in a child of this
-/// process that is forked and did not become its own program yet. That passes.
+/// Spawns the command, retrying on `ETXTBSY`. A program that was just written may briefly remain
+/// open for writing in a child of this process that has forked but not yet called `exec`.
 async fn when_written(command: &mut Command) -> io::Result<Child> {
     for _ in 0..BUSY_TRIES {
         match command.spawn() {
@@ -244,7 +246,8 @@ async fn when_written(command: &mut Command) -> io::Result<Child> {
     command.spawn()
 }
 
-/// What a pipe gave so far. Shared, so that it can be taken while the pipe is still open.
+/// The output read from a pipe so far. It is shared so that it can be taken while the pipe is still
+/// open.
 #[derive(Default)]
 struct Collected {
     bytes: Vec<u8>,
@@ -253,8 +256,8 @@ struct Collected {
 
 type Shared = Arc<Mutex<Collected>>;
 
-/// Keeps the first [`OUTPUT_BYTES_MAX`] bytes of a pipe. The rest is read and dropped, so that the
-/// command is not stopped by a full pipe.
+/// Keeps the first [`OUTPUT_BYTES_MAX`] bytes of a pipe. The rest is read and discarded, so that
+/// the command does not block on a full pipe.
 async fn collect(pipe: Option<impl AsyncRead + Unpin>, into: Shared) {
     let Some(mut pipe) = pipe else { return };
     let mut chunk = vec![0; 16 * 1024];
@@ -266,8 +269,8 @@ async fn collect(pipe: Option<impl AsyncRead + Unpin>, into: Shared) {
     }
 }
 
-/// What was collected, after a short wait for the pipe's end. A background child of the command may
-/// hold the pipe open for ever; what it says later is not the command's.
+/// Waits briefly for the pipe to close, then returns the collected output. A background child may
+/// hold the pipe open indefinitely, and its later output does not belong to the command.
 async fn drain(task: &mut JoinHandle<()>, from: &Shared) -> (Bytes, bool) {
     if timeout(DRAIN_TIME, &mut *task).await.is_err() {
         task.abort();
@@ -276,7 +279,7 @@ async fn drain(task: &mut JoinHandle<()>, from: &Shared) -> (Bytes, bool) {
     (Bytes::from(std::mem::take(&mut collected.bytes)), collected.truncated)
 }
 
-/// As a shell counts: the status, or 128 + the signal's number.
+/// Returns the exit code as a shell reports it: the status, or 128 plus the signal number.
 fn exit_code(status: ExitStatus) -> i32 {
     status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(-1)
 }
@@ -362,8 +365,8 @@ mod tests {
         assert!(output.timed_out);
         assert_eq!(output.status, 128 + 9);
         let grandchild = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        assert!(!grandchild.is_empty(), "it had no time to begin");
-        // Killed means: soon it is gone, or a zombie that nobody has collected yet.
+        assert!(!grandchild.is_empty(), "the grandchild did not start before the timeout");
+        // A killed process soon disappears, or remains as a zombie until it is reaped.
         let stat = format!("/proc/{grandchild}/stat");
         let lives = || std::fs::read_to_string(&stat).is_ok_and(|state| !state.contains(") Z "));
         while lives() {

@@ -1,4 +1,4 @@
-//! Facts about the host: read from the kernel and a few files, without starting a process.
+//! Gathers host facts from the kernel and a few files, without starting a process.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -10,7 +10,7 @@ use crate::host::{files, users};
 use crate::protocol::error::HostResult;
 use crate::protocol::{Cgroups, Facts};
 
-/// Everything of [`Facts`].
+/// Gathers all [`Facts`].
 pub(crate) async fn read(host: &Host) -> HostResult<Facts> {
     let lab_root = host.lab_root.clone();
     let (manager, sha256) = (host.manager.name().to_owned(), host.sha256.clone());
@@ -40,7 +40,7 @@ fn gather(
         Some(lab) => lab.name.clone(),
         None => kernel.nodename().to_string_lossy().into_owned(),
     };
-    // A lab host runs no containers, so the machine's cgroups say nothing about it.
+    // A lab host runs no containers, so the real machine's cgroups do not apply to it.
     let under_root = |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
     Ok(Facts {
         k3s: super::k3s::installed(lab_root, &hostname),
@@ -80,7 +80,8 @@ fn gather(
     })
 }
 
-/// A lab host's identity: machines of a lab share a kernel and so its names.
+/// The identity of a lab host. Lab hosts share a kernel, so the kernel's names cannot distinguish
+/// them.
 struct Lab {
     name: String,
     address: Option<String>,
@@ -100,7 +101,8 @@ impl Lab {
     }
 }
 
-/// Like `/etc/machine-id`, derived from where the lab host is: stable, and its own.
+/// Derives a stable, unique ID in the format of `/etc/machine-id` from the lab host's root
+/// directory.
 fn machine_id(root: &Path) -> String {
     use sha2::Digest as _;
     use std::os::unix::ffi::OsStrExt as _;
@@ -109,12 +111,13 @@ fn machine_id(root: &Path) -> String {
     id
 }
 
-/// A one-line file's text; empty when it cannot be read.
+/// Reads a one-line file. Returns an empty string if the file is unreadable.
 fn text(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// Assignments of `/etc/os-release` (os-release(5)): shell-like quoting, no expansion.
+/// Parses the assignments in `/etc/os-release` (os-release(5)), with shell-like quoting and no
+/// expansion.
 fn os_release() -> HashMap<String, String> {
     let text = ["/etc/os-release", "/usr/lib/os-release"]
         .iter()
@@ -129,7 +132,8 @@ fn os_release() -> HashMap<String, String> {
         .collect()
 }
 
-/// By what the kernel says in `/sys/fs/selinux/enforce`, which is there when SELinux is on.
+/// Returns the SELinux mode from the content of `/sys/fs/selinux/enforce`, which exists only if
+/// SELinux is enabled.
 fn selinux(enforce: Option<&str>) -> &'static str {
     match enforce.map(str::trim) {
         Some("1") => "enforcing",
@@ -138,8 +142,8 @@ fn selinux(enforce: Option<&str>) -> &'static str {
     }
 }
 
-/// By the root's `cgroup.controllers`, which only the unified hierarchy has, else by the `enabled` of
-/// `/proc/cgroups` (cgroups(7)).
+/// Detects cgroup support from the root `cgroup.controllers`, which only the unified hierarchy has,
+/// or else from the `enabled` column of `/proc/cgroups` (cgroups(7)).
 fn cgroups(controllers: Option<&str>, table: Option<&str>) -> Option<Cgroups> {
     if let Some(controllers) = controllers {
         let memory = controllers.split_whitespace().any(|name| name == "memory");
@@ -152,7 +156,7 @@ fn cgroups(controllers: Option<&str>, table: Option<&str>) -> Option<Cgroups> {
     table.map(|table| Cgroups { version: 1, memory: table.lines().any(is_on) })
 }
 
-/// Processors online: `cpu0`, `cpu1`… of `/proc/stat`.
+/// Counts the online CPUs, which `/proc/stat` lists as `cpu0`, `cpu1` and so on.
 fn cpus() -> u32 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let count = stat
@@ -163,7 +167,7 @@ fn cpus() -> u32 {
     u32::try_from(count).unwrap_or(0)
 }
 
-/// `MemTotal` of `/proc/meminfo`, which is in KiB.
+/// Returns `MemTotal` from `/proc/meminfo`, converted from KiB to bytes.
 fn memory_bytes() -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
@@ -171,7 +175,8 @@ fn memory_bytes() -> u64 {
     kib.unwrap_or(0).saturating_mul(1024)
 }
 
-/// Addresses of all interfaces except loopback and link-local ones, IPv4 first.
+/// Returns the addresses of all interfaces, IPv4 first, excluding loopback and link-local
+/// addresses.
 fn addresses() -> Vec<String> {
     let four = local_v4(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default());
     let six = local_v6(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
@@ -179,7 +184,8 @@ fn addresses() -> Vec<String> {
     four.chain(six.iter().map(ToString::to_string)).collect()
 }
 
-/// Addresses that the kernel's routing trie marks `host LOCAL`: each stands on the line before.
+/// Returns the addresses that the kernel's routing trie marks `host LOCAL`. Each address is on the
+/// line before its marker.
 fn local_v4(trie: &str) -> BTreeSet<Ipv4Addr> {
     let mut found = BTreeSet::new();
     let mut last = None;
@@ -194,7 +200,7 @@ fn local_v4(trie: &str) -> BTreeSet<Ipv4Addr> {
     found
 }
 
-/// First field of `/proc/net/if_inet6`: the address in 32 hex digits.
+/// Parses `/proc/net/if_inet6`, whose first field is the address as 32 hex digits.
 fn local_v6(table: &str) -> BTreeSet<Ipv6Addr> {
     table
         .lines()
@@ -205,8 +211,8 @@ fn local_v6(table: &str) -> BTreeSet<Ipv6Addr> {
         .collect()
 }
 
-/// The address that packets to the outside would leave from. Connecting a UDP socket sends nothing;
-/// the two targets are addresses for documentation (RFC 5737, RFC 3849).
+/// Returns the source address for outbound packets. Connecting a UDP socket sends nothing, and both
+/// targets are documentation addresses (RFC 5737, RFC 3849).
 fn default_address() -> Option<String> {
     let ask = |local: &str, target: &str| {
         let socket = UdpSocket::bind((local, 0)).ok()?;
@@ -217,8 +223,9 @@ fn default_address() -> Option<String> {
     ask("0.0.0.0", "192.0.2.1").or_else(|| ask("::", "2001:db8::1"))
 }
 
-/// The interface of the route to everywhere with the lowest metric. Lines of `/proc/net/route`:
-/// interface, destination, gateway, flags, use counts, metric, mask… (`proc_pid_net(5)`).
+/// Returns the interface of the default route with the lowest metric. The columns of
+/// `/proc/net/route` are interface, destination, gateway, flags, use counts, metric, mask and
+/// others (`proc_pid_net(5)`).
 fn default_interface(table: &str) -> Option<String> {
     let route = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();

@@ -1,8 +1,8 @@
-//! Frames on the wire between control machine and executor: a length of four bytes, big endian,
-//! then a postcard body.
+//! Message framing between the control node and the executor: a 4-byte big-endian length, followed
+//! by a postcard body.
 //!
-//! Knows nothing of what the frames say. Buffers are wiped when dropped, as any frame may carry a
-//! secret.
+//! This module does not interpret the messages. Buffers are zeroed on drop, because any frame may
+//! contain a secret.
 
 use std::io;
 
@@ -13,23 +13,24 @@ use zeroize::Zeroizing;
 
 use crate::limits::HOST_FRAME_BYTES_MAX;
 
-/// Why a frame could not be read or written.
+/// An error reading or writing a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The stream failed or ended in the middle of a frame.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The frame is longer than [`HOST_FRAME_BYTES_MAX`]. Nothing of it was sent.
-    #[error("a message of {0} bytes is longer than the limit of {HOST_FRAME_BYTES_MAX}")]
+    /// The frame exceeds [`HOST_FRAME_BYTES_MAX`]. No part of it was sent.
+    #[error("a message of {0} bytes exceeds the limit of {HOST_FRAME_BYTES_MAX}")]
     TooLong(usize),
-    /// The body is not what was expected.
-    #[error("a message that is not understood: {0}")]
+    /// The body is not a valid message of the expected type.
+    #[error("invalid message: {0}")]
     Body(#[from] postcard::Error),
 }
 
-/// `message` as it goes over the wire, without its length.
+/// Serializes `message` into a frame body, without the length prefix.
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, FrameError> {
-    // Measured first: a growing buffer would leave unwiped copies of a secret behind it.
+    // Compute the size first: reallocating the buffer would leave unzeroed copies of secrets
+    // behind.
     let length = postcard::experimental::serialized_size(message)?;
     if length > HOST_FRAME_BYTES_MAX {
         return Err(FrameError::TooLong(length));
@@ -40,7 +41,7 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, Fr
     Ok(sink.0)
 }
 
-/// Writes into a buffer that was made long enough.
+/// A postcard output that writes into a preallocated buffer.
 struct Sink(Zeroizing<Vec<u8>>);
 
 impl postcard::ser_flavors::Flavor for &mut Sink {
@@ -61,7 +62,8 @@ impl postcard::ser_flavors::Flavor for &mut Sink {
     }
 }
 
-/// An encoded body with its length before it: one piece, so that a small request is one packet.
+/// Prepends the length to an encoded body in a single buffer, so that a small request fits in one
+/// packet.
 pub(crate) fn framed(body: &[u8]) -> Result<Zeroizing<Vec<u8>>, FrameError> {
     let length = u32::try_from(body.len()).map_err(|_| FrameError::TooLong(body.len()))?;
     let mut frame = Zeroizing::new(Vec::with_capacity(body.len() + 4));
@@ -80,7 +82,7 @@ pub(crate) async fn write<W: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Reads one frame; `None` when the stream ends before its first byte.
+/// Reads one frame. Returns `None` if the stream ends before the frame's first byte.
 pub(crate) async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
     stream: &mut R,
 ) -> Result<Option<T>, FrameError> {

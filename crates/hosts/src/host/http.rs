@@ -1,4 +1,4 @@
-//! Requests over HTTP that playbooks make from a host, and files that come so.
+//! HTTP requests and downloads that playbooks run on a host.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr as _;
@@ -23,16 +23,16 @@ use crate::protocol::error::HostResult;
 use crate::protocol::{Change, FileContent, HostError, HttpAnswer, HttpRequest, Save};
 use crate::secret::Secret;
 
-/// How often an answer may point elsewhere, as with Python's `urllib`.
+/// The maximum number of redirects, the same as in Python's `urllib`.
 const REDIRECTS_MAX: usize = 10;
 
-/// For a request that names no time of its own.
+/// The timeout for requests that do not specify one.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// Longest text of a server that is waited for, in bytes.
+/// The maximum length of a server's greeting to read, in bytes.
 const GREETING_BYTES_MAX: usize = 64 * 1024;
 
-/// Sends `request`. That there is no answer is one, too: its status is -1.
+/// Sends `request`. If no response arrives, the result has status -1 instead of being an error.
 pub(crate) async fn send(request: &HttpRequest) -> HostResult<HttpAnswer> {
     let began = Instant::now();
     let took = || u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -74,7 +74,7 @@ pub(crate) async fn send(request: &HttpRequest) -> HostResult<HttpAnswer> {
     Ok(answer)
 }
 
-/// The answer in the end, where others pointed there.
+/// Sends `request`, follows redirects and returns the final response.
 async fn ask(request: &HttpRequest) -> Result<Response, String> {
     let mut url = Url::parse(&request.url).map_err(|error| format!("{}: {error}", request.url))?;
     let mut method = Method::from_str(&request.method).map_err(|error| error.to_string())?;
@@ -110,7 +110,7 @@ async fn ask(request: &HttpRequest) -> Result<Response, String> {
             headers.remove("content-type");
             headers.remove("content-length");
         }
-        // What is meant for one server is not for another.
+        // Do not send one server's credentials to another.
         if next.host_str() != url.host_str()
             || next.port_or_known_default() != url.port_or_known_default()
         {
@@ -122,11 +122,12 @@ async fn ask(request: &HttpRequest) -> Result<Response, String> {
         }
         url = next;
     }
-    Err(format!("{} points elsewhere more than {REDIRECTS_MAX} times", request.url))
+    Err(format!("{} redirected more than {REDIRECTS_MAX} times", request.url))
 }
 
-/// Sends `request`, and for a moment again while its connection is refused. Playbooks ask a service right
-/// after they started it: Ansible takes long enough between two tasks for that, and we do not.
+/// Sends `request`, retrying briefly while the connection is refused. Playbooks often query a
+/// service right after starting it, which works in Ansible only because of its longer delay between
+/// tasks.
 async fn knock(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
     const TRIES: usize = 20;
     for copy in std::iter::from_fn(|| request.try_clone()).take(TRIES) {
@@ -139,13 +140,13 @@ async fn knock(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
     request.send().await
 }
 
-/// An error with what caused it: the first says only that a request failed.
+/// Returns the root cause of `error`. The top-level message says only that the request failed.
 fn reason(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(next) = cause.source() {
         cause = next;
     }
-    if error.is_timeout() { "it took too long".to_owned() } else { cause.to_string() }
+    if error.is_timeout() { "timed out".to_owned() } else { cause.to_string() }
 }
 
 fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
@@ -167,7 +168,7 @@ fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
     builder.build().map_err(|error| reason(&error))
 }
 
-/// The proxy that the environment names for `url`.
+/// Returns the proxy that the environment configures for `url`.
 fn proxy(request: &HttpRequest, url: &Url) -> Option<Result<reqwest::Proxy, String>> {
     let known = |name: &str| {
         let own = request.env.iter().find(|(known, _)| known == name);
@@ -179,10 +180,11 @@ fn proxy(request: &HttpRequest, url: &Url) -> Option<Result<reqwest::Proxy, Stri
     let proxy = if proxy.contains("://") { proxy } else { format!("http://{proxy}") };
     let except = either("no_proxy").and_then(|names| reqwest::NoProxy::from_string(&names));
     let made = reqwest::Proxy::all(&proxy).map(|proxy| proxy.no_proxy(except));
-    Some(made.map_err(|error| format!("the proxy {proxy}: {}", reason(&error))))
+    Some(made.map_err(|error| format!("invalid proxy {proxy}: {}", reason(&error))))
 }
 
-/// Whom to trust: those whom the host trusts, and those that the task names.
+/// Builds a TLS configuration that trusts the host's root certificates and the CAs that the task
+/// specifies.
 fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     if needed {
@@ -223,8 +225,8 @@ async fn body(mut response: Response) -> HostResult<Bytes> {
     let url = response.url().to_string();
     while let Some(piece) = response.chunk().await.map_err(|error| broken(&url, &error))? {
         if body.len() + piece.len() > OUTPUT_BYTES_MAX {
-            let message = format!("the answer is longer than {OUTPUT_BYTES_MAX} bytes");
-            return Err(HostError::other(message).hint("name a `dest` for it"));
+            let message = format!("the response is larger than {OUTPUT_BYTES_MAX} bytes");
+            return Err(HostError::other(message).hint("set `dest` to save the response to a file"));
         }
         body.extend_from_slice(&piece);
     }
@@ -232,10 +234,10 @@ async fn body(mut response: Response) -> HostResult<Bytes> {
 }
 
 fn broken(url: &str, error: &reqwest::Error) -> HostError {
-    HostError::other(format!("{url}: the answer ended too early: {}", reason(error)))
+    HostError::other(format!("{url}: the response ended prematurely: {}", reason(error)))
 }
 
-/// The body as the file that `save` asks for.
+/// Saves the response body to the file that `save` specifies.
 async fn keep(response: Response, save: &Save, answer: &mut HttpAnswer) -> HostResult<()> {
     let path = match save.path.strip_suffix('/') {
         Some(directory) => format!("{directory}/{}", file_name(answer)),
@@ -244,7 +246,7 @@ async fn keep(response: Response, save: &Save, answer: &mut HttpAnswer) -> HostR
     let place = files::absolute(&path)?.to_owned();
     let temporary = files::temporary_beside(&place)?;
     let result = download(response, save, answer, &place, &temporary).await;
-    // It was copied, or is not wanted.
+    // The temporary file has either been copied or is not needed.
     let _ = tokio::fs::remove_file(&temporary).await;
     answer.path = Some(path);
     result
@@ -281,7 +283,7 @@ async fn download(
         let found = digester.finish();
         if found != *hash {
             let message =
-                format!("the checksum of {} is {found}, not {hash}: it is not kept", answer.url);
+                format!("the checksum of {} is {found}, not {hash}: the download was discarded", answer.url);
             return Err(HostError::other(message));
         }
     }
@@ -309,14 +311,14 @@ async fn download(
     files::put(put, &mut None, &files::Hashes::default()).await.map(drop)
 }
 
-/// What the server calls the file, else the end of its address.
+/// Returns the file name from `Content-Disposition`, or else the last segment of the URL.
 fn file_name(answer: &HttpAnswer) -> String {
     let header = answer.headers.iter().find(|(name, _)| name == "content-disposition");
     let named = header.and_then(|(_, value)| value.split_once("filename=")).map(|(_, name)| {
         name.split(';').next().unwrap_or_default().trim().trim_matches('"').to_owned()
     });
     let url = answer.url.split(['?', '#']).next().unwrap_or_default();
-    // Never more than a name: it must not lead out of the directory.
+    // Keep only the last path component, so that the name cannot escape the directory.
     let name = named.unwrap_or_else(|| url.to_owned());
     match name.rsplit('/').next() {
         Some("" | "." | "..") | None => "index.html".to_owned(),
@@ -324,7 +326,8 @@ fn file_name(answer: &HttpAnswer) -> String {
     }
 }
 
-/// What the server at `host` and `port` says first; `None` when there is none.
+/// Returns the greeting that the server at `host` and `port` sends on connection, or `None` if the
+/// connection fails.
 pub(crate) async fn greeting(host: &str, port: u16, limit: Duration) -> Option<Bytes> {
     let mut stream = timeout(limit, TcpStream::connect((host, port))).await.ok()?.ok()?;
     let mut said = Vec::new();
@@ -337,7 +340,7 @@ pub(crate) async fn greeting(host: &str, port: u16, limit: Duration) -> Option<B
             }
         }
     };
-    // What came in time counts.
+    // On timeout, use the data received so far.
     let _ = timeout(limit, listen).await;
     Some(Bytes::from(said))
 }
@@ -346,7 +349,8 @@ pub(crate) async fn greeting(host: &str, port: u16, limit: Duration) -> Option<B
 mod tests {
     use super::*;
 
-    /// Answers every request with the next of `answers`; gives the address and what was asked.
+    /// Starts a server that replies to each request with the next of `answers`. Returns its address
+    /// and a task that yields the received requests.
     async fn server(
         answers: &'static [&'static str],
     ) -> (String, tokio::task::JoinHandle<Vec<String>>) {
@@ -421,7 +425,7 @@ mod tests {
             serving.await.unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "hello\n");
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing else is left");
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file remains");
     }
 
     #[tokio::test]

@@ -1,7 +1,8 @@
-//! The operators' lock: a file on the host that says who works on the cluster and until when.
+//! The operation lock: a file on the host that records who is working on the cluster and until
+//! when.
 //!
-//! Taken with `O_EXCL`; every change of a session that took it looks first whether the file is
-//! still its own, so that a run that lost the lock does nothing more. The clock is this host's.
+//! The lock is acquired with `O_EXCL`. Before every change, the session checks that it still owns
+//! the file, so a run that lost the lock makes no further changes. All times use this host's clock.
 
 use std::fs;
 use std::io;
@@ -11,10 +12,10 @@ use crate::host::files;
 use crate::protocol::error::HostResult;
 use crate::protocol::{HostError, HostErrorKind, LockHolder};
 
-/// A renewal is written when this part of the time is over: not with every change.
+/// The lock is renewed after this fraction of its TTL has elapsed, rather than on every change.
 const RENEW_AFTER_DIVISOR: u64 = 4;
 
-/// The lock of one session; holds none at first.
+/// The lock state of one session. Initially no lock is held.
 #[derive(Debug, Default)]
 pub(crate) struct LockGuard {
     held: Option<Held>,
@@ -28,7 +29,7 @@ struct Held {
 }
 
 impl LockGuard {
-    /// Takes the lock, or renews it when `holder.id` has it already.
+    /// Acquires the lock, or renews it if `holder.id` already holds it.
     pub(crate) fn take(
         &mut self,
         path: &str,
@@ -43,7 +44,7 @@ impl LockGuard {
         let now = files::unix_ms();
         holder.since_unix_ms = now;
         holder.expires_unix_ms = now.saturating_add(ttl_ms);
-        // A second pass follows when what stood in the way was cleared or went away by itself.
+        // Retry if the conflicting lock was cleared or released in the meantime.
         for _ in 0..3 {
             match files::create_new(&path, &encode(&holder)) {
                 Ok(()) => {
@@ -51,7 +52,7 @@ impl LockGuard {
                     return Ok(());
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(HostError::io("make the lock", path.display(), &error)),
+                Err(error) => return Err(HostError::io("create the lock", path.display(), &error)),
             }
             match read(&path)? {
                 Some(other) if other.id == holder.id => {
@@ -69,11 +70,12 @@ impl LockGuard {
         }
         Err(HostError::new(
             HostErrorKind::Locked,
-            format!("others take the lock {} at the same time", path.display()),
+            format!("other runs are competing for the lock {}", path.display()),
         ))
     }
 
-    /// Before a change: the lock, if this session took one, is still its own. Renews it.
+    /// Verifies, before a change, that this session still holds any lock that it acquired, and
+    /// renews that lock.
     pub(crate) fn check(&mut self) -> HostResult<()> {
         let Some(held) = &mut self.held else { return Ok(()) };
         match read(&held.path)? {
@@ -81,7 +83,7 @@ impl LockGuard {
             Some(other) => return Err(locked(&held.path, &other)),
             None => {
                 let path = held.path.display();
-                let message = format!("the lock {path} was taken away; nothing more is changed");
+                let message = format!("the lock {path} was removed; no further changes are made");
                 return Err(HostError::new(HostErrorKind::Locked, message));
             }
         }
@@ -94,7 +96,7 @@ impl LockGuard {
         Ok(())
     }
 
-    /// Gives the lock back if `id` holds it.
+    /// Releases the lock if `id` holds it.
     pub(crate) fn give_back(&mut self, path: &str, id: &str) -> HostResult<()> {
         let path = files::absolute(path)?;
         if self.held.as_ref().is_some_and(|held| held.path == path && held.holder.id == id) {
@@ -111,12 +113,12 @@ fn encode(holder: &LockHolder) -> Vec<u8> {
     serde_json::to_vec_pretty(holder).unwrap_or_default()
 }
 
-/// Who holds the lock; `None` when nobody does. A file that is not understood counts as held, by
-/// nobody known, until a person looks or breaks it.
+/// Returns the lock's holder, or `None` if the lock is free. An unparsable file counts as held by
+/// an unknown owner until the user inspects it or breaks the lock.
 fn read(path: &Path) -> HostResult<Option<LockHolder>> {
     match fs::read(path) {
         Ok(text) => Ok(Some(serde_json::from_slice(&text).unwrap_or_else(|_| LockHolder {
-            owner: "somebody unknown (the file is damaged)".to_owned(),
+            owner: "an unknown owner (the lock file is damaged)".to_owned(),
             expires_unix_ms: u64::MAX,
             ..LockHolder::default()
         }))),
@@ -125,8 +127,8 @@ fn read(path: &Path) -> HostResult<Option<LockHolder>> {
     }
 }
 
-/// Takes the file of `expected` away, and only that: it is renamed first and looked at again, so
-/// that of two who clear an old lock none removes the other's new one.
+/// Removes the lock file only if it belongs to `expected`. The file is renamed and then reread, so
+/// that when two runs clear a stale lock, neither removes the other's new lock.
 fn set_aside(path: &Path, expected: &LockHolder) -> HostResult<()> {
     let aside = files::temporary_beside(path)?;
     match fs::rename(path, &aside) {
@@ -136,7 +138,8 @@ fn set_aside(path: &Path, expected: &LockHolder) -> HostResult<()> {
     }
     let moved = read(&aside)?;
     if moved.as_ref().is_some_and(|holder| holder.id != expected.id) {
-        // Another's new lock: put it back, unless a third has taken the place meanwhile.
+        // This is another run's new lock: restore it, unless a third run has acquired the lock in
+        // the meantime.
         let _ = fs::hard_link(&aside, path);
     }
     fs::remove_file(&aside).map_err(|error| HostError::io("remove", aside.display(), &error))
@@ -164,7 +167,7 @@ fn locked(path: &Path, holder: &LockHolder) -> HostError {
         )
     };
     HostError::new(HostErrorKind::Locked, message)
-        .hint("wait until that run has ended; if you know that it is dead, use --break-lock")
+        .hint("wait for that run to finish; if you know that it is dead, use --break-lock")
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! What playbooks ask of a machine beyond this program's own needs: read from the kernel's tables and a
-//! few files.
+//! Gathers the facts that only playbooks need, from the kernel's tables and a few files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -12,7 +11,7 @@ use if_addrs::IfAddr;
 use crate::host::{commands, users};
 use crate::protocol::{Machine, Mount, Nic, NicAddress};
 
-/// Everything of [`Machine`]. `release`: the assignments of `/etc/os-release`.
+/// Gathers all [`Machine`] facts. `release` holds the assignments in `/etc/os-release`.
 pub(super) fn machine(release: &HashMap<String, String>) -> Machine {
     let uid = rustix::process::geteuid().as_raw();
     let account = account(uid);
@@ -65,7 +64,7 @@ pub(super) fn machine(release: &HashMap<String, String>) -> Machine {
     }
 }
 
-/// Those of [`Machine::files`] that can be read.
+/// Returns the readable files for [`Machine::files`].
 fn files() -> std::collections::BTreeMap<String, String> {
     const PATTERNS: [&str; 15] = [
         "/etc/lsb-release",
@@ -97,12 +96,12 @@ fn is_chroot() -> bool {
     inode("/proc/1/root/.").is_some_and(|first| Some(first) != inode("/"))
 }
 
-/// A file's text; empty when it cannot be read.
+/// Reads a file as text. Returns an empty string if the file is unreadable.
 fn read(path: &str) -> String {
     fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
 
-/// The fields of the user's line in `/etc/passwd`.
+/// Returns the fields of the user's line in `/etc/passwd`.
 fn account(uid: u32) -> Vec<String> {
     let name = users::user_name(uid);
     let text = read("/etc/passwd");
@@ -110,7 +109,7 @@ fn account(uid: u32) -> Vec<String> {
     line.unwrap_or_default().split(':').map(str::to_owned).collect()
 }
 
-/// `/proc/meminfo` in bytes; it is in KiB.
+/// Returns the values in `/proc/meminfo`, converted from KiB to bytes.
 fn memory() -> BTreeMap<String, u64> {
     let text = read("/proc/meminfo");
     let pair = |line: &str| {
@@ -121,7 +120,8 @@ fn memory() -> BTreeMap<String, u64> {
     text.lines().filter_map(pair).collect()
 }
 
-/// Vendor and model of each processor; how many chips there are, and cores on each.
+/// Returns the vendor and model of each CPU, the number of sockets and the number of cores per
+/// socket.
 fn processors(text: &str) -> (Vec<(String, String)>, (u32, u32)) {
     let mut found: Vec<(String, String)> = Vec::new();
     let mut chips = BTreeSet::new();
@@ -142,7 +142,7 @@ fn processors(text: &str) -> (Vec<(String, String)>, (u32, u32)) {
     (found, (chips, cores))
 }
 
-/// The package manager in charge, by Ansible's name.
+/// Returns Ansible's name for the host's package manager.
 fn package_manager() -> &'static str {
     let known = [
         ("apt-get", "apt"),
@@ -156,7 +156,7 @@ fn package_manager() -> &'static str {
     known.iter().find(|(program, _)| commands::finds(program)).map_or("unknown", |(_, name)| name)
 }
 
-/// `name` with its domain, as `/etc/hosts` has it.
+/// Returns the fully qualified form of `name` according to `/etc/hosts`.
 fn fqdn(name: &str, hosts: &str) -> String {
     let full = hosts.lines().find_map(|line| {
         let mut names = line.split('#').next()?.split_whitespace().skip(1);
@@ -167,7 +167,7 @@ fn fqdn(name: &str, hosts: &str) -> String {
     full.filter(|_| !name.contains('.')).unwrap_or(name).to_owned()
 }
 
-/// Interfaces with their addresses.
+/// Returns the network interfaces with their addresses.
 fn nics() -> Vec<Nic> {
     let mut nics: Vec<Nic> = Vec::new();
     for entry in fs::read_dir("/sys/class/net").into_iter().flatten().flatten() {
@@ -175,7 +175,7 @@ fn nics() -> Vec<Nic> {
         let of = |file: &str| read(&entry.path().join(file).to_string_lossy()).trim().to_owned();
         let loopback = of("type") == "772";
         nics.push(Nic {
-            // IFF_UP of netdevice(7); an interface may not know whether it has a link.
+            // Check `IFF_UP` (netdevice(7)), because an interface's link state may be unknown.
             active: u32::from_str_radix(of("flags").trim_start_matches("0x"), 16)
                 .is_ok_and(|flags| flags & 1 == 1)
                 && of("operstate") != "down",
@@ -209,7 +209,8 @@ fn nics() -> Vec<Nic> {
     nics
 }
 
-/// The gateway of the route to everywhere (`proc_pid_net(5)`): hex, in the machine's byte order.
+/// Returns the gateway of the default route, which the table lists in hex in native byte order
+/// (`proc_pid_net(5)`).
 fn gateway(table: &str) -> Option<String> {
     table.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -219,7 +220,7 @@ fn gateway(table: &str) -> Option<String> {
     })
 }
 
-/// A line of `/proc/mounts`, if it is of a file system on a disk or of another machine.
+/// Parses a line of `/proc/mounts`. Returns `None` unless it is a disk or network file system.
 fn mount(line: &str) -> Option<Mount> {
     let fields: Vec<String> = line.split(' ').map(|field| field.replace("\\040", " ")).collect();
     let [device, path, kind, options, ..] = fields.as_slice() else { return None };
@@ -239,7 +240,7 @@ fn mount(line: &str) -> Option<Mount> {
     })
 }
 
-/// The time zone's abbreviation, and its distance to UTC in seconds.
+/// Returns the time zone's abbreviation and its UTC offset in seconds.
 fn zone() -> (String, i32) {
     let offset = chrono::Local::now().offset().local_minus_utc();
     let rules = fs::read("/etc/localtime").unwrap_or_default();
@@ -248,8 +249,8 @@ fn zone() -> (String, i32) {
     (abbreviation(&rules, offset), offset)
 }
 
-/// The name of the time that is `offset` from UTC, by the rule at a zone file's end (tzfile(5)):
-/// `CET-1CEST,M3.5.0,M10.5.0/3`.
+/// Returns the zone abbreviation for the UTC `offset`, using the rule at the end of a zone file
+/// (tzfile(5)), such as `CET-1CEST,M3.5.0,M10.5.0/3`.
 fn abbreviation(rule: &str, offset: i32) -> String {
     let name =
         |text: &str| -> String { text.chars().take_while(char::is_ascii_alphabetic).collect() };
@@ -258,7 +259,7 @@ fn abbreviation(rule: &str, offset: i32) -> String {
     let end = rest.find(|c: char| c.is_ascii_alphabetic() || c == ',').unwrap_or(rest.len());
     let (distance, rest) = rest.split_at(end);
     let hours = distance.split(':').next().and_then(|hours| hours.parse::<i32>().ok());
-    // West of Greenwich is positive there.
+    // In these rules, offsets west of Greenwich are positive.
     let is_standard = hours.is_none_or(|hours| -hours * 3600 == offset);
     let summer = name(rest);
     match (is_standard, standard.is_empty()) {
@@ -268,7 +269,7 @@ fn abbreviation(rule: &str, offset: i32) -> String {
     }
 }
 
-/// What the machine runs in, as far as files say so.
+/// Returns the virtualization or container type, as far as it can be detected from files.
 fn virtualization() -> String {
     let container = read("/run/systemd/container").trim().to_owned();
     match container.as_str() {
@@ -297,7 +298,7 @@ fn virtualization() -> String {
     known.iter().find(|(word, _)| is(word)).map_or("", |(_, name)| name).to_owned()
 }
 
-/// The host's Python, and the version that its file is named after.
+/// Returns the path of the host's Python and the version in its resolved file name.
 fn python() -> Option<(String, String)> {
     let places = ["/usr/bin/python3", "/usr/local/bin/python3", "/usr/libexec/platform-python"];
     places.iter().find_map(|place| {
@@ -323,7 +324,8 @@ fn dns(text: &str) -> (Vec<String>, Vec<String>) {
     (servers, search)
 }
 
-/// Facts that the administrator keeps: files are read, programs run.
+/// Returns the local facts that the administrator defines. Plain files are read, and executable
+/// files are run.
 fn local(directory: &Path) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

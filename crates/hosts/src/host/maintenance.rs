@@ -14,19 +14,20 @@ use crate::rpc::client::{Client, connect};
 use crate::rpc::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 
-/// The pause between attempts: short, so that no moment is missed in which etcd is up.
+/// The delay between attempts. It is short so that a brief period in which etcd is up is not
+/// missed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long one attempt at a quick request may take.
+/// The timeout for one attempt at a quick request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long one attempt at compacting or defragmenting may take.
+/// The timeout for one attempt at compaction or defragmentation.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The lifetime of the lease that tests whether writes succeed.
 const PROBE_LEASE_S: i64 = 5;
 
-/// To [`crate::protocol::Measure::Store`].
+/// Handles [`crate::protocol::Measure::Store`].
 pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> {
     let ask = |mut client: Client| async move {
         let answer = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();
@@ -71,7 +72,7 @@ async fn quota_from_metrics(endpoint: &StoreEndpoint) -> Option<u64> {
     None
 }
 
-/// Makes [`crate::protocol::Change::MaintainStore`].
+/// Applies [`crate::protocol::Change::MaintainStore`].
 pub(crate) async fn maintain(endpoint: &StoreEndpoint, step: StoreMaintenance) -> HostResult<()> {
     match step {
         StoreMaintenance::Compact { revision } => {
@@ -90,7 +91,7 @@ pub(crate) async fn maintain(endpoint: &StoreEndpoint, step: StoreMaintenance) -
 
 async fn compact(mut client: Client, revision: i64) -> Result<(), Status> {
     match client.kv.compact(pb::CompactionRequest { revision, physical: true }).await {
-        // etcd gives this answer, too, only when the member has finished the earlier compaction
+        // etcd returns this error only after the member has finished the earlier compaction
         // (`updateCompactRev` in `mvcc/kvstore.go`).
         Err(status) if status.message().contains("has been compacted") => Ok(()),
         other => other.map(drop),
@@ -101,7 +102,8 @@ async fn defragment(mut client: Client) -> Result<(), Status> {
     client.maintenance.defragment(pb::DefragmentRequest {}).await.map(drop)
 }
 
-/// A linearizable read succeeds only on a member that has a quorum and has caught up.
+/// Performs a linearizable read, which succeeds only on a member that has a quorum and has caught
+/// up.
 async fn read_with_quorum(mut client: Client) -> Result<(), Status> {
     let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };
     client.kv.range(request).await.map(drop)
@@ -120,7 +122,7 @@ async fn clear_alarms(mut client: Client) -> Result<(), Status> {
     Ok(())
 }
 
-/// Granting a lease is subject to the quota, but changes no key.
+/// Tests that writes succeed by granting a lease, which is subject to the quota but changes no key.
 async fn probe_write(mut client: Client) -> Result<(), Status> {
     let request = pb::LeaseGrantRequest { ttl: PROBE_LEASE_S, id: 0 };
     let id = client.lease.lease_grant(request).await?.into_inner().id;
@@ -154,7 +156,7 @@ where
         let status = match answer {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(status)) => status,
-            Err(_) => Status::deadline_exceeded("etcd does not answer in time"),
+            Err(_) => Status::deadline_exceeded("the request to etcd timed out"),
         };
         if !is_transient(&status)
             || started_at.elapsed().as_millis() >= u128::from(endpoint.retry_ms)
@@ -165,10 +167,11 @@ where
     }
 }
 
-/// Returns whether the connection failed or etcd was unavailable, as opposed to refusing.
+/// Returns whether the connection failed or etcd was unavailable, as opposed to etcd rejecting the
+/// request.
 fn is_transient(status: &Status) -> bool {
-    // Only an error of the transport has a source. A member that shuts down may cancel a request
-    // with the code `Unknown`.
+    // Only transport errors have a source. A member that is shutting down may cancel a request with
+    // the code `Unknown`.
     status.source().is_some()
         || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
         || status.message().contains("context ")

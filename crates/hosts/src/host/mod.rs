@@ -1,8 +1,9 @@
-//! The executor: what k3sup-rs can do on a host. The same binary, pushed once, run as
-//! `k3sup-rs host` on the far end of an SSH channel.
+//! The executor, which carries out all k3sup-rs operations on a host. It is the same binary, pushed
+//! once and run as `k3sup-rs host` at the remote end of an SSH channel.
 //!
-//! [`protocol`] is the instruction set, and there is one file per family of instructions.
-//! [`serve()`] answers until its input ends. Knows nothing of inventories, playbooks and plans.
+//! [`protocol`] defines the instruction set, and each family of instructions has its own file.
+//! [`serve()`] handles requests until its input ends. The executor is unaware of inventories,
+//! playbooks and plans.
 
 mod busy;
 mod cluster;

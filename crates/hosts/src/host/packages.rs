@@ -1,7 +1,8 @@
-//! Packages: what is installed, and installing and removing by the host's own package manager.
+//! Queries, installs and removes packages with the host's package manager.
 //!
-//! apt (Debian, Ubuntu), dnf or yum (RHEL and its kin, Fedora) and apk (Alpine). A lab host has no
-//! packages of its own: what its machine has in `PATH` counts as installed.
+//! Supports apt (Debian, Ubuntu), dnf or yum (RHEL and its derivatives, Fedora) and apk (Alpine). A
+//! lab host has no packages of its own: any program in the underlying machine's `PATH` counts as
+//! installed.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,17 +13,17 @@ use crate::limits::PACKAGES_TIMEOUT_MS;
 use crate::protocol::error::HostResult;
 use crate::protocol::{CommandSpec, HostError, PackageAction, PackageFacts};
 
-/// How long a question to a package manager may take, in milliseconds.
+/// The timeout for a package manager query, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;
 
-/// How long another run of the package manager is waited for, in seconds: a fresh machine updates
-/// itself for minutes.
+/// The time to wait for another package manager process, in seconds. A new machine may spend
+/// minutes updating itself.
 const LOCK_SECONDS: u64 = 300;
 
-/// How often it is looked whether that run is over.
+/// The interval between checks for whether the other process has finished.
 const LOCK_PAUSE: Duration = Duration::from_millis(500);
 
-/// A package manager.
+/// A supported package manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Manager {
     Apt,
@@ -37,8 +38,8 @@ impl Manager {
             let there = |dir: &str| Path::new(dir).join(name).exists();
             ["/usr/bin", "/bin", "/sbin", "/usr/sbin"].into_iter().any(there)
         };
-        // On a Debian machine `dnf` may be a tool of a developer; the other way round as well, but
-        // `dpkg`'s database tells.
+        // A developer may install `dnf` on Debian, or apt elsewhere, so use the `dpkg` database to
+        // decide.
         if has("apt-get") && Path::new("/var/lib/dpkg/status").exists() {
             return Some(Self::Apt);
         }
@@ -54,7 +55,8 @@ impl Manager {
         }
     }
 
-    /// Asks for the state of all of `names`; a status other than 0 only says that one is missing.
+    /// Returns the command that queries the state of `names`. A non-zero status only means that a
+    /// package is missing.
     fn query(self, names: &[String]) -> Vec<String> {
         let head: &[&str] = match self {
             Self::Apt => {
@@ -66,7 +68,7 @@ impl Manager {
         with(head, names)
     }
 
-    /// The installed ones by what the query printed.
+    /// Returns those of `names` that the query output lists as installed.
     fn installed(self, names: &[String], printed: &str) -> Vec<String> {
         let is_installed = |name: &String| {
             printed.lines().any(|line| match self {
@@ -88,7 +90,7 @@ impl Manager {
 
     fn change(self, names: &[String], action: PackageAction) -> Vec<String> {
         let head: &[&str] = match (self, action) {
-            // A file that was changed by hand stays as it is, and nobody is asked.
+            // Keep locally modified configuration files, without prompting.
             (Self::Apt, PackageAction::Install) => &[
                 "apt-get",
                 "--quiet",
@@ -106,12 +108,13 @@ impl Manager {
             (Self::Apt, PackageAction::Remove) => {
                 &["apt-get", "--quiet", "--yes", "-o", "DPkg::Lock::Timeout=300", "purge", "--"]
             }
-            // Only what yum, dnf 4 and dnf 5 all take: the last one has no `--` and no `--noautoremove`. No
-            // name is an option: they are looked at before.
+            // Use only options that yum, dnf 4 and dnf 5 all accept. dnf 5 supports neither `--`
+            // nor `--noautoremove`. Names are validated beforehand, so none can be mistaken for an
+            // option.
             (Self::Dnf(program), PackageAction::Install) => {
                 &[program, "--assumeyes", "--setopt=install_weak_deps=False", "install"]
             }
-            // What the package depends on stays.
+            // Keep the package's dependencies.
             (Self::Dnf(program), PackageAction::Remove) => {
                 &[program, "--assumeyes", "--setopt=clean_requirements_on_remove=False", "remove"]
             }
@@ -126,7 +129,7 @@ fn with(head: &[&str], names: &[String]) -> Vec<String> {
     head.iter().map(ToString::to_string).chain(names.iter().cloned()).collect()
 }
 
-/// Which of `names` are installed.
+/// Returns which of `names` are installed.
 pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFacts> {
     names.iter().try_for_each(|name| check_name(name))?;
     if host.lab_root.is_some() {
@@ -140,7 +143,7 @@ pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFac
     Ok(PackageFacts { manager: Some(manager.name().to_owned()), installed })
 }
 
-/// Installs or removes.
+/// Installs or removes packages.
 pub(crate) async fn change(
     host: &Host,
     names: &[String],
@@ -150,13 +153,13 @@ pub(crate) async fn change(
     names.iter().try_for_each(|name| check_name(name))?;
     let shown = names.join(", ");
     if host.lab_root.is_some() {
-        let message = format!("a lab host cannot change what its machine has: {shown}");
+        let message = format!("a lab host cannot install or remove packages: {shown}");
         return Err(HostError::other(message)
             .hint("install it on this machine with its own package manager, then run again"));
     }
     let Some(manager) = Manager::detect() else {
-        return Err(HostError::other(format!("no package manager that is known has {shown}"))
-            .hint("install it by hand, then run again"));
+        return Err(HostError::other(format!("no supported package manager was found for {shown}"))
+            .hint("install it manually, then run again"));
     };
     let what = match action {
         PackageAction::Install => format!("install {shown}"),
@@ -172,13 +175,14 @@ pub(crate) async fn change(
     if update_cache || action == PackageAction::Remove {
         return Err(error);
     }
-    // A fresh host has no lists yet, and old lists name packages that the mirror has no more.
+    // A new host has no package lists yet, and stale lists name packages that the mirror no longer
+    // has.
     unlocked(&update, &what, patience).await?;
     unlocked(&change, &what, patience).await
 }
 
-/// Runs `spec` again as long as another run of the package manager keeps it from working, for
-/// `patience` at most. apt waits by itself for dpkg, but not for its lists and its cache.
+/// Runs `spec`, retrying for up to `patience` while another package manager process holds a lock.
+/// apt waits for the dpkg lock by itself, but not for the locks on its lists and cache.
 async fn unlocked(spec: &CommandSpec, what: &str, patience: Duration) -> HostResult<()> {
     let end = Instant::now() + patience;
     loop {
@@ -191,7 +195,8 @@ async fn unlocked(spec: &CommandSpec, what: &str, patience: Duration) -> HostRes
     }
 }
 
-/// Whether apt says that another process has one of its locks (`GetLock` in apt's `fileutl.cc`).
+/// Returns whether apt reports that another process holds one of its locks (`GetLock` in apt's
+/// `fileutl.cc`).
 fn is_locked(said: &str) -> bool {
     said.contains("Could not get lock") || said.contains("Unable to lock directory")
 }
@@ -202,8 +207,9 @@ fn spec(argv: Vec<String>, timeout_ms: u64) -> CommandSpec {
     CommandSpec { argv, env, timeout_ms, ..CommandSpec::default() }
 }
 
-/// Debian's grammar for names (Policy 5.6.7), with the upper-case letters and `_` of the others:
-/// never an option, a path or an address.
+/// Validates a package name against Debian's grammar (Policy 5.6.7), extended with the upper-case
+/// letters and `_` that other distributions allow. A valid name cannot be an option, a path or a
+/// URL.
 fn check_name(name: &str) -> HostResult<()> {
     let fine = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.len() <= 128
@@ -211,7 +217,7 @@ fn check_name(name: &str) -> HostResult<()> {
     if fine {
         return Ok(());
     }
-    Err(HostError::other(format!("{name:?} is no name of a package")))
+    Err(HostError::other(format!("{name:?} is not a valid package name")))
 }
 
 #[cfg(test)]
@@ -261,7 +267,7 @@ mod tests {
         assert!(remove.contains(&"--setopt=clean_requirements_on_remove=False".to_owned()));
     }
 
-    /// A package manager that another one keeps from working the first time.
+    /// Returns a fake package manager command that fails with a lock error on its first run.
     fn busy_once(directory: &Path) -> CommandSpec {
         let script = "[ -e \"$0/free\" ] && exit 0; touch \"$0/free\"; \
                       echo 'E: Could not get lock /var/lib/apt/lists/lock. It is held by process 7 (apt-get)' >&2; \

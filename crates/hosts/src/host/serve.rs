@@ -1,4 +1,4 @@
-//! The executor's loop: a request in, its instructions carried out, the answer out.
+//! The executor's main loop: reads a request, executes its instructions and writes the response.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::protocol::{
     Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response,
 };
 
-/// How many reads of one request are under way at the same time.
+/// The maximum number of reads in one request that run concurrently.
 const READS_AT_ONCE: usize = 16;
 
 /// The host that the executor runs on.
@@ -28,14 +28,14 @@ pub struct Host {
     pub(crate) manager: Manager,
     pub(crate) sha256: Option<String>,
     pub(crate) hashes: files::Hashes,
-    /// Listeners that a measurement needs.
+    /// The temporary listeners for connectivity probes.
     pub(crate) doors: Doors,
 }
 
 impl Host {
-    /// This machine, or the lab host that [`crate::lab::ROOT_VARIABLE`] names. `sha256`: of the
-    /// executor's own binary, in hex, if who started it has just verified it; else it is computed
-    /// when asked for.
+    /// Detects the local machine, or the lab host that [`crate::lab::ROOT_VARIABLE`] names.
+    /// `sha256` is the hex-encoded hash of the executor's binary, if the caller has just verified
+    /// it. Otherwise the hash is computed on demand.
     pub fn detect(sha256: Option<String>) -> Self {
         let lab_root = std::env::var_os(crate::lab::ROOT_VARIABLE).map(PathBuf::from);
         let manager = Manager::detect(lab_root.as_deref());
@@ -221,7 +221,7 @@ impl Host {
                 k3s::snapshots::delete(self.lab_root.as_deref(), &node, &name).await?;
             }
             Change::Lock { .. } | Change::Unlock { .. } => {
-                return Err(HostError::other("the lock is not a change of the host"));
+                return Err(HostError::other("a lock request cannot be applied as a change to the host"));
             }
         }
         Ok(Done::Ok)
@@ -269,19 +269,19 @@ impl Host {
     }
 }
 
-/// What an executor keeps from request to request.
+/// The state that an executor keeps between requests.
 #[derive(Default)]
 struct Kept {
     lock: LockGuard,
-    /// The long file that is on its way.
+    /// The large file that is being uploaded.
     grown: Option<files::Grown>,
 }
 
-/// Answers requests in order until `input` ends.
+/// Handles requests in order until `input` ends.
 ///
 /// # Errors
-/// The stream failed, or something came over it that is not understood. A caller that speaks
-/// another protocol is told ours and left.
+/// Returns an error if the stream fails or carries an invalid message. A caller with a different
+/// protocol version is sent our version, and then the session ends.
 pub async fn serve<R, W>(host: &Host, mut input: R, mut output: W) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
@@ -295,7 +295,7 @@ where
             Request::Read(_) | Request::Change(_) | Request::Part { .. } => greeted,
         };
         if !speaks_ours && greeted {
-            return Err(std::io::Error::other("another protocol in the middle of a session"));
+            return Err(std::io::Error::other("the protocol version changed during the session"));
         }
         greeted = speaks_ours;
         let response = if speaks_ours {
@@ -326,13 +326,13 @@ fn broken(error: FrameError) -> std::io::Error {
     }
 }
 
-/// In the place of an answer longer than a frame: the same number of results. What was changed was
-/// changed, only the output is lost.
+/// Builds a replacement, with the same number of results, for a response that exceeds the frame
+/// limit. Changes have still been applied, and only their output is lost.
 fn too_long(response: &Response, length: usize) -> Response {
     let error = || {
         let message =
-            format!("the answers together have {length} bytes, more than fit in a message");
-        HostError::new(HostErrorKind::TooLarge, message).hint("ask for less at once")
+            format!("the results total {length} bytes, more than fits in one message");
+        HostError::new(HostErrorKind::TooLarge, message).hint("request less data at a time")
     };
     match response {
         Response::Read(results) => Response::Read(results.iter().map(|_| Err(error())).collect()),
@@ -356,7 +356,7 @@ fn too_long(response: &Response, length: usize) -> Response {
     }
 }
 
-/// Runs what blocks on a thread that may.
+/// Runs blocking work on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> HostResult<T> + Send + 'static,
 ) -> HostResult<T> {

@@ -1,4 +1,4 @@
-//! The host's snapshot files.
+//! Inspects, lists and copies the host's snapshot files.
 
 use std::fs::File;
 use std::io::{self, Seek as _};
@@ -12,10 +12,10 @@ use crate::node::snapshots::inspect::{content, glance, inspect};
 use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
 
-/// Most snapshots of one directory that are listed: the newest ones.
+/// The maximum number of snapshots listed per directory. The newest are listed.
 const LISTED_MAX: usize = 1000;
 
-/// To [`crate::protocol::Read::Snapshot`]. Blocks while all of it is read.
+/// Handles [`crate::protocol::Read::Snapshot`]. Blocks the thread while the whole file is read.
 pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
     let path = absolute(path)?;
     match inspect(path) {
@@ -25,7 +25,7 @@ pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
     }
 }
 
-/// Makes [`crate::protocol::Change::UnpackSnapshot`]. Blocks.
+/// Applies [`crate::protocol::Change::UnpackSnapshot`]. Blocks the thread.
 pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     write_copy(path, to, |mut from, mut copy| {
         from.rewind()?;
@@ -33,7 +33,7 @@ pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     })
 }
 
-/// Makes [`crate::protocol::Change::BumpSnapshot`]. Blocks.
+/// Applies [`crate::protocol::Change::BumpSnapshot`]. Blocks the thread.
 pub(crate) fn bump(path: &str, to: &str, revision: i64) -> HostResult<()> {
     write_copy(path, to, |from, copy| {
         bump_revision(from, copy, revision)
@@ -59,7 +59,7 @@ fn write_copy(
     File::open(beside).and_then(|dir| dir.sync_all()).map_err(failed)
 }
 
-/// To [`crate::protocol::Read::Snapshots`]. Blocks.
+/// Handles [`crate::protocol::Read::Snapshots`]. Blocks the thread.
 pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let (dir, metadata) = (absolute(dir)?, absolute(metadata)?);
     let failed = |error: io::Error| HostError::io("list", dir.display(), &error);
@@ -83,7 +83,8 @@ pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     Ok(views)
 }
 
-/// A file, with what was noted of it; `None` when it went away meanwhile.
+/// Describes a snapshot file, including its recorded metadata. Returns `None` if the file has since
+/// been removed.
 fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
     let mut view = match glance(path) {
         Ok(view) => view,

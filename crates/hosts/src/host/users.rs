@@ -1,7 +1,7 @@
-//! Users and groups: names to numbers and back.
+//! Maps user and group names to IDs and back.
 //!
-//! `/etc/passwd` and `/etc/group` are read directly; `getent` is asked for what is not there, as
-//! the executor must not depend on the host's name-service libraries.
+//! `/etc/passwd` and `/etc/group` are read directly, with `getent` as the fallback, because the
+//! executor must not depend on the host's name-service libraries.
 
 use std::path::Path;
 
@@ -9,16 +9,16 @@ use crate::host::commands;
 use crate::protocol::error::HostResult;
 use crate::protocol::{CommandSpec, HostError, HostErrorKind, UserFacts};
 
-/// How long `getent` may take, in milliseconds.
+/// The timeout for `getent`, in milliseconds.
 const TOOL_TIMEOUT_MS: u64 = 60_000;
 
-/// The user called `name`; `None` when there is none.
+/// Returns the user named `name`, or `None` if there is no such user.
 pub(crate) async fn user(name: &str) -> HostResult<Option<UserFacts>> {
     check_name(name)?;
     Ok(entry("passwd", name).await?.and_then(|line| parse_user(&line)))
 }
 
-/// The number of the user called `name`, or `name` itself when it is a number.
+/// Returns the UID of the user `name`, or `name` itself if it is numeric.
 pub(crate) async fn user_id(name: &str) -> HostResult<u32> {
     if let Ok(number) = name.parse() {
         return Ok(number);
@@ -29,7 +29,7 @@ pub(crate) async fn user_id(name: &str) -> HostResult<u32> {
         .ok_or_else(|| HostError::new(HostErrorKind::NotFound, format!("there is no user {name}")))
 }
 
-/// The number of the group called `name`, or `name` itself when it is a number.
+/// Returns the GID of the group `name`, or `name` itself if it is numeric.
 pub(crate) async fn group_id(name: &str) -> HostResult<u32> {
     if let Ok(number) = name.parse() {
         return Ok(number);
@@ -41,24 +41,24 @@ pub(crate) async fn group_id(name: &str) -> HostResult<u32> {
         .ok_or_else(|| HostError::new(HostErrorKind::NotFound, format!("there is no group {name}")))
 }
 
-/// Name of user number `uid`; the number as text when it has none in `/etc/passwd`.
+/// Returns the name of user `uid`, or the UID as text if `/etc/passwd` does not list it.
 pub(crate) fn user_name(uid: u32) -> String {
     name_of("/etc/passwd", uid)
 }
 
-/// Name of group number `gid`; the number as text when it has none in `/etc/group`.
+/// Returns the name of group `gid`, or the GID as text if `/etc/group` does not list it.
 pub(crate) fn group_name(gid: u32) -> String {
     name_of("/etc/group", gid)
 }
 
-/// The home directory of the user called `name`, by the host's own files.
+/// Returns the home directory of the user `name` from `/etc/passwd`.
 pub(crate) fn home(name: &str) -> Option<String> {
     let text = std::fs::read_to_string("/etc/passwd").ok()?;
     let line = text.lines().find(|line| line.split(':').next() == Some(name))?;
     line.split(':').nth(5).map(str::to_owned)
 }
 
-/// The line of `name` in `/etc/<database>`, or from `getent`.
+/// Returns the line for `name` in `/etc/<database>`, falling back to `getent`.
 async fn entry(database: &str, name: &str) -> HostResult<Option<String>> {
     let path = format!("/etc/{database}");
     let text = match std::fs::read_to_string(&path) {
@@ -94,7 +94,7 @@ fn parse_user(line: &str) -> Option<UserFacts> {
     })
 }
 
-/// Groups that `/etc/group` has the user in, but for the primary one, sorted.
+/// Returns the user's supplementary groups from `/etc/group`, sorted.
 fn groups_of(user: &str, primary: u32) -> Vec<String> {
     let text = std::fs::read_to_string("/etc/group").unwrap_or_default();
     let group = |line: &str| {
@@ -120,8 +120,8 @@ fn name_of(path: &str, number: u32) -> String {
         .unwrap_or(wanted)
 }
 
-/// The names that `useradd` accepts (shadow's default grammar), so that none is taken for an option
-/// or a second field.
+/// Accepts only the names that `useradd` accepts (shadow's default grammar), so that a name cannot
+/// be mistaken for an option or a second field.
 fn check_name(name: &str) -> HostResult<()> {
     let grammatical = name.len() <= 32
         && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
@@ -129,7 +129,7 @@ fn check_name(name: &str) -> HostResult<()> {
     if grammatical {
         return Ok(());
     }
-    Err(HostError::other(format!("{name:?} cannot be the name of a user or group")))
+    Err(HostError::other(format!("{name:?} is not a valid user or group name")))
 }
 
 #[cfg(test)]

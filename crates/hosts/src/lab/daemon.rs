@@ -1,5 +1,5 @@
-//! The process of a lab host: SSH server and supervisor, until it is told to stop or its
-//! directory is taken away.
+//! The lab host process. It runs the SSH server and the supervisor until it is stopped or its
+//! directory is removed.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -15,16 +15,16 @@ use super::process::Process;
 use super::supervisor::Supervisor;
 use super::{LabError, SSH_PORT, keys, ssh};
 
-/// How often the host looks whether its directory is still its own.
+/// The interval at which the host checks that it still owns its directory.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs the lab host whose directory is `root` until SIGTERM; then stops its services.
+/// Runs the lab host in the directory `root` until SIGTERM, then stops its services.
 ///
 /// # Errors
-/// Its definition or keys cannot be read, or its address is taken.
+/// Returns an error if the host's definition or keys cannot be read, or its address is in use.
 pub async fn run(root: &Path) -> Result<(), LabError> {
-    // A session of its own: it outlives the terminal it was started from. Refused only when it
-    // leads one already, which is as good.
+    // Start a new session so that the process outlives its terminal. This fails only if the process
+    // is already a leader, which is just as good.
     let _ = rustix::process::setsid();
     let paths = HostPaths::of_root(root);
     let host = LabHost::read(&paths)?;
@@ -48,19 +48,20 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
     tokio::select! {
         _ = term.recv() => {}
         () = disowned(&paths, me) => {
-            // The directory was removed under it: a power cut and a blank disk.
+            // The directory was removed while the host was running. Treat that as a power cut with
+            // a wiped disk.
             supervisor.stop_all().await;
             return Ok(());
         }
         ended = control => return ended.unwrap_or(Ok(())),
     }
     supervisor.stop_all().await;
-    // Gone already is as good.
+    // The file may already be gone.
     let _ = std::fs::remove_file(paths.pid_file());
     Ok(())
 }
 
-/// Returns when the pid file does not name this process any more.
+/// Completes when the pid file no longer names this process.
 async fn disowned(paths: &HostPaths, me: Process) {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;

@@ -1,54 +1,54 @@
-//! Why a lab could not do it.
+//! The error type for lab operations.
 
 use std::path::{Path, PathBuf};
 
-/// Why a lab could not do it.
+/// An error from a lab operation.
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    /// A file or directory of the lab.
+    /// An I/O operation on a lab file or directory failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A key could not be made or read.
+    /// A key could not be generated or read.
     #[error("{}: {reason}", path.display())]
     Key {
-        /// Which file.
+        /// The key file.
         path: PathBuf,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The host did not come up or go down.
+    /// A host failed to start or stop.
     #[error("lab host {name}: {reason}")]
     Host {
-        /// Its name.
+        /// The host's name.
         name: String,
-        /// What went wrong.
+        /// The cause of the failure.
         reason: String,
     },
-    /// A unit file cannot be used.
+    /// A unit file is invalid.
     #[error("{}:{line}: {reason}", path.display())]
     Unit {
-        /// The file.
+        /// The unit file.
         path: PathBuf,
-        /// Line, from 1.
+        /// The 1-based line number.
         line: usize,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
 }
 
 impl LabError {
-    /// Wraps an I/O error with the path it is about.
+    /// Returns a function that wraps an I/O error with `path`.
     pub(super) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { path, source }
     }
 
-    /// A failure of one host.
+    /// Creates an error for the host `name`.
     pub(super) fn host(name: &str, reason: impl Into<String>) -> Self {
         Self::Host { name: name.to_owned(), reason: reason.into() }
     }

@@ -1,4 +1,4 @@
-//! Lab hosts from outside: start, stop, kill, remove, list.
+//! Manages lab hosts from the outside: start, stop, kill, remove and list.
 
 use std::fs::{File, OpenOptions};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -16,13 +16,14 @@ use super::process::Process;
 use super::{LabError, SSH_PORT, keys};
 use crate::store::fs::write_atomic;
 
-/// How long a lab host may take to answer on its port: nobody waits so long for one that ended.
+/// The time that a lab host gets to start listening. A host that exits is detected without waiting
+/// this long.
 const START_LIMIT: Duration = Duration::from_secs(120);
 
-/// How long a host whose directory was taken away may take to leave its address.
+/// The time that a host whose directory was removed gets to release its address.
 const LEAVE_LIMIT: Duration = Duration::from_secs(20);
 
-/// How long a lab host may take to stop its services.
+/// The time that a lab host gets to stop its services.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 
 /// A lab host's definition.
@@ -32,39 +33,39 @@ pub struct LabHost {
     pub lab: String,
     /// The host's name.
     pub name: String,
-    /// Its own loopback address.
+    /// The host's dedicated loopback address.
     pub address: IpAddr,
 }
 
-/// How to reach a lab host by SSH.
+/// The SSH connection details of a lab host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LabAccess {
-    /// Where its SSH server listens.
+    /// The address that the SSH server listens on.
     pub address: SocketAddr,
-    /// Login name: the present user's.
+    /// The login name, which is that of the current user.
     pub user: String,
-    /// The private key that it accepts.
+    /// The private key that the host accepts.
     pub key: PathBuf,
-    /// The file that knows its host key.
+    /// The `known_hosts` file that lists the host's key.
     pub known_hosts: PathBuf,
 }
 
 /// A lab host as `lab ls` shows it.
 #[derive(Clone, Debug, Serialize)]
 pub struct LabHostView {
-    /// Its definition.
+    /// The host's definition.
     #[serde(flatten)]
     pub host: LabHost,
-    /// Its process, when it is up.
+    /// The host's process ID, if it is running.
     pub pid: Option<u32>,
-    /// Services that run, by name.
+    /// The names of the running services.
     pub services: Vec<String>,
-    /// Its directory.
+    /// The host's directory.
     pub directory: PathBuf,
 }
 
 impl LabHost {
-    /// The home of its one user.
+    /// Returns the home directory of the host's only user.
     pub(crate) fn home(&self) -> PathBuf {
         self.paths().root.join("root")
     }
@@ -79,13 +80,13 @@ impl LabHost {
         HostPaths::new(&self.lab, &self.name)
     }
 
-    /// Its process, if it is up.
+    /// Returns the host's process, if it is running.
     fn process(&self) -> Option<Process> {
         Process::from_file(&self.paths().pid_file())
     }
 }
 
-/// How to reach the host, whether it is up or not.
+/// Returns the host's connection details, whether or not it is running.
 pub fn access(host: &LabHost) -> LabAccess {
     let paths = host.paths();
     LabAccess {
@@ -96,11 +97,12 @@ pub fn access(host: &LabHost) -> LabAccess {
     }
 }
 
-/// Starts the host if it is not up, making its directory and keys if there are none, and waits
-/// until its SSH server answers. Blocks; call it from a thread that may.
+/// Starts the host unless it is already running, creating its directory and keys if needed, and
+/// waits until its SSH server accepts connections. Blocks the thread.
 ///
 /// # Errors
-/// Its directory cannot be made, its address is taken, or it does not come up.
+/// Returns an error if the directory cannot be created, the address is in use or the host does not
+/// start.
 pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
     if !host.address.is_loopback() {
         let reason = format!("{} is not a loopback address (127.0.0.0/8)", host.address);
@@ -124,13 +126,14 @@ pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
     Ok(access(host))
 }
 
-/// A host whose directory was taken away needs a moment until it has noticed and left.
+/// Waits until the host's address is free. A host whose directory was removed takes a moment to
+/// notice and exit.
 fn wait_for_address(host: &LabHost) -> Result<(), LabError> {
     let until = Instant::now() + LEAVE_LIMIT;
     while answers(host) {
         if Instant::now() >= until {
             let address = access(host).address;
-            let reason = format!("{address} is taken by another process (another lab's host?)");
+            let reason = format!("{address} is in use by another process (possibly a host of another lab)");
             return Err(LabError::host(&host.name, reason));
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -163,16 +166,16 @@ fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
     let until = Instant::now() + START_LIMIT;
     loop {
         if host.process().is_some_and(|process| process.pid == child.id()) && answers(host) {
-            // It goes on by itself; whoever ends first, nobody waits for it.
+            // The process runs independently and is never waited for, whichever side exits first.
             return Ok(());
         }
         if let Ok(Some(status)) = child.try_wait() {
             return Err(LabError::host(&host.name, format!("{status}: {}", last_line(&log_path))));
         }
         if Instant::now() >= until {
-            // Not ours to leave half up.
+            // Do not leave a half-started host behind.
             let _ = child.kill();
-            let reason = format!("did not come up, see {}", log_path.display());
+            let reason = format!("did not start in time, see {}", log_path.display());
             return Err(LabError::host(&host.name, reason));
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -188,7 +191,7 @@ fn last_line(path: &Path) -> String {
     text.lines().last().unwrap_or("no reason given").to_owned()
 }
 
-/// Held while a lab's hosts are started or removed.
+/// Takes the lock that is held while a lab's hosts are started or removed.
 fn lock(path: &Path) -> Result<File, LabError> {
     let file = OpenOptions::new()
         .create(true)
@@ -202,7 +205,7 @@ fn lock(path: &Path) -> Result<File, LabError> {
     Ok(file)
 }
 
-/// All labs' hosts, by lab and name.
+/// Lists the hosts of all labs, sorted by lab and name.
 pub fn list() -> Vec<LabHostView> {
     let dir = labs_dir();
     let mut views = Vec::new();
@@ -218,7 +221,7 @@ pub fn list() -> Vec<LabHostView> {
     views
 }
 
-/// Services of a host that run, with their processes.
+/// Returns a host's running services with their processes.
 fn services(paths: &HostPaths) -> Vec<(String, Process)> {
     let Ok(entries) = std::fs::read_dir(paths.root.join("run")) else { return Vec::new() };
     let mut services: Vec<_> = entries
@@ -234,14 +237,14 @@ fn services(paths: &HostPaths) -> Vec<(String, Process)> {
     services
 }
 
-/// Sends a signal to all that the services of a host started.
+/// Sends a signal to the process group of each of a host's services.
 pub(super) fn signal_services(paths: &HostPaths, signal: Signal) {
     for (_, process) in services(paths) {
         process.signal_group(signal);
     }
 }
 
-/// Ends services that a killed host left behind.
+/// Kills the services that a killed host left behind.
 pub(super) fn end_leftovers(paths: &HostPaths) {
     for (_, process) in services(paths) {
         process.signal_group(Signal::KILL);
@@ -249,23 +252,23 @@ pub(super) fn end_leftovers(paths: &HostPaths) {
     }
 }
 
-/// Stops a host in an orderly way: its services first.
+/// Stops a host gracefully, starting with its services.
 ///
 /// # Errors
-/// It does not end in time.
+/// Returns an error if the host does not exit in time.
 pub fn stop(host: &LabHost) -> Result<(), LabError> {
     let Some(process) = host.process() else { return Ok(()) };
     process.signal(Signal::TERM);
     if process.wait_gone(STOP_LIMIT) {
         return Ok(());
     }
-    Err(LabError::host(&host.name, "does not stop; `lab kill` ends it at once"))
+    Err(LabError::host(&host.name, "did not stop in time; `lab kill` terminates it immediately"))
 }
 
-/// Cuts a host's power: SIGKILL to the host and to all its services.
+/// Simulates a power cut by sending SIGKILL to the host and all of its services.
 ///
 /// # Errors
-/// A process cannot be killed.
+/// Returns an error if a process cannot be killed.
 pub fn kill(host: &LabHost) -> Result<(), LabError> {
     let paths = host.paths();
     let process = host.process();
@@ -279,17 +282,18 @@ pub fn kill(host: &LabHost) -> Result<(), LabError> {
     let all = process.into_iter().chain(services.into_iter().map(|(_, service)| service));
     for process in all {
         if !process.wait_gone(STOP_LIMIT) {
-            let reason = format!("process {} does not end", process.pid);
+            let reason = format!("process {} did not exit", process.pid);
             return Err(LabError::host(&host.name, reason));
         }
     }
     Ok(())
 }
 
-/// Kills a host and removes its directory; the lab's too when it was the last.
+/// Kills a host and removes its directory. Also removes the lab's directory if this was its last
+/// host.
 ///
 /// # Errors
-/// It cannot be ended, or its files cannot be removed.
+/// Returns an error if the host cannot be killed or its files cannot be removed.
 pub fn remove(host: &LabHost) -> Result<(), LabError> {
     kill(host)?;
     let paths = host.paths();
@@ -300,7 +304,7 @@ pub fn remove(host: &LabHost) -> Result<(), LabError> {
     Ok(())
 }
 
-/// Whether the host's process runs.
+/// Returns whether the host's process is running.
 pub fn is_up(host: &LabHost) -> bool {
     host.process().is_some()
 }

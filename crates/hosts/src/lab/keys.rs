@@ -1,4 +1,4 @@
-//! The lab's keys: one for each host, one for the person who uses the lab, and who is known.
+//! Manages the lab's SSH keys: a key for each host, the user's client key and `known_hosts`.
 
 use std::fs;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use super::paths::{HostPaths, private_dir};
 use super::{LabError, SSH_PORT};
 use crate::store::fs::write_atomic;
 
-/// Reads a key, or makes it when there is none.
+/// Reads a key, generating it first if it does not exist.
 pub(super) fn read_or_make(path: &Path) -> Result<PrivateKey, LabError> {
     let failed = |error: &dyn std::fmt::Display| LabError::Key {
         path: path.to_owned(),
@@ -30,7 +30,7 @@ pub(super) fn read_or_make(path: &Path) -> Result<PrivateKey, LabError> {
     Ok(key)
 }
 
-/// Makes the lab's `known_hosts` name this host's key and no other for its address.
+/// Records `key` in the lab's `known_hosts` as the only key for the host's address.
 pub(super) fn know(paths: &HostPaths, address: IpAddr, key: &PrivateKey) -> Result<(), LabError> {
     let file = paths.known_hosts();
     let name = format!("[{address}]:{SSH_PORT} ");

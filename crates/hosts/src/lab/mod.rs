@@ -1,10 +1,12 @@
-//! Loopback hosts to try everything on: an SSH server, a directory and a small supervisor each.
+//! Loopback hosts for trying things out, each with an SSH server, a directory and a small
+//! supervisor.
 //!
-//! A lab host is a process of its own: a real SSH server (real keys, real channels) on a loopback
-//! address, which runs commands as the present user and keeps every file under its own directory.
-//! In the place of systemd it has a [`supervisor`]. No root, no containers.
+//! A lab host is a separate process: a real SSH server (with real keys and channels) on a loopback
+//! address. It runs commands as the current user and keeps all files under its own directory. A
+//! [`supervisor`] takes the place of systemd. Neither root nor containers are required.
 //!
-//! Knows nothing of clusters: it is a machine, what runs on it is put there over SSH.
+//! This module is unaware of clusters: a lab host is just a machine, and its software is installed
+//! over SSH.
 
 mod daemon;
 mod error;
@@ -21,8 +23,9 @@ pub use error::LabError;
 pub use hosts::{LabAccess, LabHost, access, ensure};
 pub use paths::labs_dir;
 
-/// Environment variable with a lab host's own directory, set for every command that it runs.
+/// The environment variable that holds a lab host's directory. It is set for every command that the
+/// host runs.
 pub const ROOT_VARIABLE: &str = "K3SUP_LAB_ROOT";
 
-/// Port of a lab host's SSH server: below 1024 would need root.
+/// The port of a lab host's SSH server. A port below 1024 would require root.
 pub const SSH_PORT: u16 = 2222;

@@ -1,4 +1,4 @@
-//! Where the files of labs are.
+//! The file layout of labs.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -8,7 +8,8 @@ use etcetera::BaseStrategy;
 
 use super::LabError;
 
-/// The directory of all labs: `$K3SUP_LAB_DIR`, else `$XDG_STATE_HOME/k3sup-rs/labs`.
+/// Returns the directory that holds all labs: `$K3SUP_LAB_DIR`, or else
+/// `$XDG_STATE_HOME/k3sup-rs/labs`.
 pub fn labs_dir() -> PathBuf {
     if let Some(dir) = std::env::var_os("K3SUP_LAB_DIR") {
         return PathBuf::from(dir);
@@ -20,9 +21,9 @@ pub fn labs_dir() -> PathBuf {
 /// The paths of one lab host.
 #[derive(Clone, Debug)]
 pub(super) struct HostPaths {
-    /// The lab's directory: client key, known hosts, lock.
+    /// The lab's directory, which holds the client key, `known_hosts` and the lock.
     pub(super) lab: PathBuf,
-    /// The host's own directory, its `/`.
+    /// The host's directory, which serves as its `/`.
     pub(super) root: PathBuf,
 }
 
@@ -32,7 +33,7 @@ impl HostPaths {
         Self { root: lab.join(host), lab }
     }
 
-    /// The paths of the host whose directory is `root`.
+    /// Returns the paths of the host whose directory is `root`.
     pub(super) fn of_root(root: &Path) -> Self {
         Self { lab: root.parent().unwrap_or(root).to_owned(), root: root.to_owned() }
     }
@@ -85,12 +86,12 @@ impl HostPaths {
         self.unit_dir().join(format!("{service}.service"))
     }
 
-    /// Where systemd keeps what starts at boot.
+    /// Returns the path where systemd records that `service` starts at boot.
     pub(super) fn wants(&self, service: &str) -> PathBuf {
         self.unit_dir().join(format!("multi-user.target.wants/{service}.service"))
     }
 
-    /// Makes the directories that a host has from birth, 0700.
+    /// Creates a new host's initial directories, with mode 0700.
     pub(super) fn make(&self) -> Result<(), LabError> {
         for dir in
             ["etc/ssh", "run", "var/log", "root", "tmp", "usr/local/bin", "etc/systemd/system"]
@@ -101,17 +102,17 @@ impl HostPaths {
     }
 }
 
-/// The control socket of the supervisor of the host whose directory is `root`.
+/// Returns the path of the supervisor's control socket for the host whose directory is `root`.
 pub(super) fn supervisor_socket(root: &Path) -> PathBuf {
     root.join("run/supervisor.sock")
 }
 
-/// Makes a directory and its parents, those that are made 0700.
+/// Creates a directory and any missing parents, each with mode 0700.
 pub(super) fn private_dir(path: &Path) -> Result<(), LabError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(LabError::io(path))
 }
 
-/// Names of the directories in a directory, sorted; none when it is not there.
+/// Returns the sorted names of a directory's subdirectories, or an empty list if it does not exist.
 pub(super) fn subdirectories(path: &Path) -> Vec<String> {
     let Ok(entries) = fs::read_dir(path) else { return Vec::new() };
     let mut names: Vec<String> = entries

@@ -1,5 +1,5 @@
-//! Processes by number and start time, so that a number that was used again is never taken for
-//! the process it once named.
+//! Identifies processes by PID and start time, so that a reused PID is never mistaken for the
+//! original process.
 
 use std::fs;
 use std::path::Path;
@@ -18,12 +18,12 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// The running process with this number.
+    /// Returns the running process with this PID.
     pub(super) fn of(pid: u32) -> Option<Self> {
         Some(Self { pid, started: start_time(pid)? })
     }
 
-    /// The process that a pid file names, if it still runs.
+    /// Returns the process that a pid file names, if it is still running.
     pub(super) fn from_file(path: &Path) -> Option<Self> {
         let text = fs::read_to_string(path).ok()?;
         let (pid, started) = text.trim().split_once(' ')?;
@@ -37,28 +37,28 @@ impl Process {
         write_atomic(path, text.as_bytes()).map_err(LabError::io(path))
     }
 
-    /// Whether it still runs.
+    /// Returns whether the process is still running.
     pub(super) fn alive(self) -> bool {
         start_time(self.pid) == Some(self.started)
     }
 
-    /// Sends a signal to it and all of its group; a process that is gone is fine.
+    /// Sends a signal to the process group. Does nothing if the process has exited.
     pub(super) fn signal_group(self, signal: Signal) {
         if let (true, Some(pid)) = (self.alive(), raw_pid(self.pid)) {
-            // It may end between the check and the signal: then there is nothing left to do.
+            // The process may exit between the check and the signal, which is harmless.
             let _ = kill_process_group(pid, signal);
         }
     }
 
-    /// Sends a signal to it alone.
+    /// Sends a signal to this process only.
     pub(super) fn signal(self, signal: Signal) {
         if let (true, Some(pid)) = (self.alive(), raw_pid(self.pid)) {
-            // As above.
+            // The process may exit between the check and the signal, which is harmless.
             let _ = rustix::process::kill_process(pid, signal);
         }
     }
 
-    /// Waits until it is gone; false when it still runs after `limit`.
+    /// Waits for the process to exit. Returns `false` if it is still running after `limit`.
     pub(super) fn wait_gone(self, limit: Duration) -> bool {
         let until = std::time::Instant::now() + limit;
         while self.alive() {
@@ -71,10 +71,10 @@ impl Process {
     }
 }
 
-/// Ends what is left of the group that a process led which has ended just now.
+/// Kills the remaining members of a process group whose leader has just exited.
 pub(super) fn end_group(leader: u32) {
     if let Some(pid) = raw_pid(leader) {
-        // Nothing left is the usual case.
+        // Usually the group is already empty.
         let _ = kill_process_group(pid, Signal::KILL);
     }
 }
@@ -83,9 +83,9 @@ fn raw_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
-/// Start time in clock ticks since boot: field 22 of `/proc/PID/stat` (proc(5)). The command name
-/// in field 2 may hold blanks and brackets, so fields are counted from its last bracket on. A
-/// zombie counts as gone.
+/// Returns the start time in clock ticks since boot, which is field 22 of `/proc/PID/stat`
+/// (proc(5)). The command name in field 2 may contain spaces and parentheses, so fields are counted
+/// from the last `)`. A zombie counts as exited.
 fn start_time(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, rest) = stat.rsplit_once(')')?;

@@ -1,6 +1,7 @@
-//! A lab host's SSH server: russh with the host's own key, for the lab's one client key.
+//! A lab host's SSH server, built on russh. It uses the host's own key and accepts only the lab's
+//! client key.
 //!
-//! It runs commands (`exec`) as the present user, and nothing else: no terminal, no forwarding.
+//! It only runs commands (`exec`), as the current user. Terminals and forwarding are not supported.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -32,11 +33,12 @@ pub(super) async fn serve(
     });
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            // Out of file descriptors, for example: others may be freed soon.
+            // Possibly out of file descriptors, so retry shortly.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        // Latency is the cost of a frame protocol; without it a round trip still works.
+        // Disabling Nagle's algorithm only lowers the latency of the frame protocol, so a failure
+        // is harmless.
         let _ = stream.set_nodelay(true);
         let connection =
             Connection { client_key: client_key.clone(), root: root.clone(), channel: None };
@@ -103,7 +105,8 @@ impl Handler for Connection {
     }
 }
 
-/// Starts a command as sshd does: by the shell, in the home directory, with a small environment.
+/// Starts a command as sshd does: through the shell, in the home directory, with a minimal
+/// environment.
 fn shell(root: &Path, command: &str) -> std::io::Result<Child> {
     let home = root.join("root");
     Command::new("/bin/sh")
@@ -122,7 +125,7 @@ fn shell(root: &Path, command: &str) -> std::io::Result<Child> {
         .spawn()
 }
 
-/// Carries bytes between the channel and the command until both are done.
+/// Relays bytes between the channel and the command until both are done.
 async fn carry(channel: Channel<Msg>, mut child: Child) {
     let (mut from_client, to_client) = channel.split();
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
@@ -135,11 +138,11 @@ async fn carry(channel: Channel<Msg>, mut child: Child) {
     finish(&to_client, u32::try_from(status).unwrap_or(255)).await;
 }
 
-/// Writes what the client sends to the command. When the client goes away, its input ends, which
-/// ends the executor.
+/// Forwards the client's data to the command's stdin. When the client disconnects, stdin is closed,
+/// which makes the executor exit.
 async fn feed(from_client: &mut ChannelReadHalf, mut stdin: tokio::process::ChildStdin) {
     let mut reader = from_client.make_reader();
-    // A command that closes its input early is its own business.
+    // The command may close its input early, which is not an error.
     let _ = tokio::io::copy(&mut reader, &mut stdin).await;
     let _ = stdin.shutdown().await;
 }
@@ -154,7 +157,8 @@ async fn pump(mut from: impl AsyncRead + Unpin, to: &mut (impl tokio::io::AsyncW
     }
 }
 
-/// Tells the exit status and closes. The client may be gone: then nobody needs to know.
+/// Sends the exit status and closes the channel. Errors are ignored, because the client may have
+/// disconnected.
 async fn finish(to_client: &ChannelWriteHalf<Msg>, status: u32) {
     let _ = to_client.exit_status(status).await;
     let _ = to_client.eof().await;

@@ -1,8 +1,9 @@
-//! The part of systemd's unit files that a lab host follows.
+//! Parses the subset of systemd unit files (systemd.service(5)) that a lab host supports.
 //!
-//! `Type` (simple, exec, notify), `ExecStart`, `ExecReload` (of which `$MAINPID` is known), `Environment`, `EnvironmentFile`, `WorkingDirectory`,
-//! `Restart`, `RestartSec`, `TimeoutStopSec`, and `AssertPathExists` in `[Unit]`, also from drop-ins. Everything else (hardening, ordering) is systemd's
-//! business and has no effect in a lab (systemd.service(5)).
+//! The supported keys are `Type` (simple, exec, notify), `ExecStart`, `ExecReload` (with
+//! `$MAINPID`), `Environment`, `EnvironmentFile`, `WorkingDirectory`, `Restart`, `RestartSec` and
+//! `TimeoutStopSec`, plus `AssertPathExists` in `[Unit]`, which is also read from drop-ins.
+//! Everything else, such as hardening and ordering, has no effect in a lab.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use super::LabError;
 
-/// When a service that ended is started again.
+/// The restart policy of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Restart {
     #[default]
@@ -19,15 +20,15 @@ pub(super) enum Restart {
     Always,
 }
 
-/// What a unit file says about its service.
+/// The service settings from a unit file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Unit {
     pub(super) argv: Vec<String>,
-    /// What makes it read its configuration again; empty when nothing does.
+    /// The `ExecReload` command, or empty if there is none.
     pub(super) reload: Vec<String>,
     pub(super) environment: Vec<(String, String)>,
     pub(super) working_directory: Option<String>,
-    /// It says itself when it is ready.
+    /// Whether the service reports its own readiness (`Type=notify`).
     pub(super) notify: bool,
     pub(super) restart: Restart,
     pub(super) restart_delay: Duration,
@@ -50,7 +51,7 @@ pub(super) fn read(path: &Path) -> Result<Unit, LabError> {
     parse(path, &text)
 }
 
-/// The drop-ins of a unit, by name. Of what they say only assertions are followed.
+/// Lists a unit's drop-ins, sorted by name. Only their assertions are honored.
 fn conf_files(dir: &Path) -> Result<Vec<PathBuf>, LabError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -63,7 +64,7 @@ fn conf_files(dir: &Path) -> Result<Vec<PathBuf>, LabError> {
     Ok(files)
 }
 
-/// Fails when an `AssertPathExists=` does not hold: then a unit is not started.
+/// Fails if an `AssertPathExists=` does not hold, which prevents the unit from starting.
 fn assert_paths(file: &Path, text: &str) -> Result<(), LabError> {
     for (line, content) in logical_lines(text) {
         let Some(value) = content.strip_prefix("AssertPathExists=") else { continue };
@@ -114,7 +115,7 @@ fn set(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
             unit.notify = match value {
                 "notify" | "notify-reload" => true,
                 "simple" | "exec" => false,
-                _ => return Err(format!("a lab host does not know Type={value}")),
+                _ => return Err(format!("a lab host does not support Type={value}")),
             }
         }
         "ExecStart" => unit.argv = words(value)?,
@@ -131,7 +132,7 @@ fn set(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
                 "no" => Restart::No,
                 "on-failure" => Restart::OnFailure,
                 "always" => Restart::Always,
-                _ => return Err(format!("a lab host does not know Restart={value}")),
+                _ => return Err(format!("a lab host does not support Restart={value}")),
             }
         }
         "RestartSec" => unit.restart_delay = time_span(value)?,
@@ -149,7 +150,7 @@ fn words(value: &str) -> Result<Vec<String>, String> {
     shell_words::split(value).map_err(|error| format!("{value:?}: {error}"))
 }
 
-/// A leading `-` means that a missing file is fine.
+/// Reads an `EnvironmentFile`. A leading `-` makes the file optional.
 fn environment_file(value: &str) -> Result<Vec<(String, String)>, String> {
     let (path, optional) = value.strip_prefix('-').map_or((value, false), |path| (path, true));
     match fs::read_to_string(path) {
@@ -167,15 +168,16 @@ fn environment_file(value: &str) -> Result<Vec<(String, String)>, String> {
     }
 }
 
-/// Seconds without a unit, else as people write them (systemd.time(7)).
+/// Parses a time span (systemd.time(7)). A number without a unit means seconds.
 fn time_span(value: &str) -> Result<Duration, String> {
     if let Ok(seconds) = value.parse() {
         return Ok(Duration::from_secs(seconds));
     }
-    humantime::parse_duration(value).map_err(|error| format!("{value:?} is no time span: {error}"))
+    humantime::parse_duration(value).map_err(|error| format!("{value:?} is not a valid time span: {error}"))
 }
 
-/// Lines with their numbers; comments and blank lines left out, a trailing `\` joins the next line.
+/// Returns the logical lines with their numbers. Comments and blank lines are skipped, and a
+/// trailing `\` joins the next line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines = Vec::new();
     let mut joined: Option<(usize, String)> = None;
@@ -239,7 +241,7 @@ WantedBy=multi-user.target
         for (text, expected) in [
             (
                 "[Service]\nType=forking\nExecStart=/x",
-                "node.service:2: a lab host does not know Type=forking",
+                "node.service:2: a lab host does not support Type=forking",
             ),
             ("[Service]\nnonsense", "node.service:2: expected `Key=value`, found \"nonsense\""),
             (
@@ -248,7 +250,7 @@ WantedBy=multi-user.target
             ),
             (
                 "[Service]\nRestartSec=soon",
-                "node.service:2: \"soon\" is no time span: expected number at 0",
+                "node.service:2: \"soon\" is not a valid time span: expected number at 0",
             ),
             ("[Unit]\n", "node.service:1: no ExecStart= in [Service]"),
         ] {

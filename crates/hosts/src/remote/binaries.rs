@@ -1,4 +1,5 @@
-//! Which binary a host gets: this very program where it runs there, else one from a directory.
+//! Selects the executor binary for a host: this program if it can run there, otherwise a binary
+//! from a search directory.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -10,18 +11,18 @@ use super::RemoteError;
 use super::elf::Has;
 use super::executor::{Executor, Loaded, runs};
 
-/// Binaries for hosts on which this program itself does not run: `k3sup-rs-<machine>` in some
-/// directories, the machine as `uname -m` calls it.
+/// Finds binaries for hosts on which this program cannot run. They are named `k3sup-rs-<machine>`,
+/// where the machine is the output of `uname -m`.
 #[derive(Debug, Default)]
 pub struct Binaries {
     directories: Vec<PathBuf>,
-    // By path, so that each is read once for all hosts.
+    // Keyed by path, so that each binary is read once for all hosts.
     known: Mutex<HashMap<PathBuf, Arc<Executor>>>,
-    /// Where packed ones are kept for later runs, if anywhere.
+    /// The directory that caches compressed binaries for later runs, if any.
     kept: Option<PathBuf>,
 }
 
-/// A host, as far as it matters to what runs on it.
+/// The properties of a host that determine which binaries can run on it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kind<'a> {
     /// `uname -m`.
@@ -30,12 +31,12 @@ pub(super) struct Kind<'a> {
 }
 
 impl Binaries {
-    /// Those in `directories`, the first one that has the right one counts.
+    /// Searches `directories` in order and uses the first suitable binary.
     pub fn new(directories: Vec<PathBuf>) -> Arc<Self> {
         Arc::new(Self { directories, ..Self::default() })
     }
 
-    /// Those in `first` (`--bin-dir`), if there is one, then those in `~/.cache/k3sup-rs/bin`.
+    /// Searches `first` (`--bin-dir`), if given, and then `~/.cache/k3sup-rs/bin`.
     pub fn usual(first: Option<&Path>) -> Arc<Self> {
         use etcetera::BaseStrategy as _;
         let cache = etcetera::choose_base_strategy().ok();
@@ -44,10 +45,11 @@ impl Binaries {
         Arc::new(Self { directories, kept: super::packed::directory(), ..Self::default() })
     }
 
-    /// What runs on the host called `name`: `own` if it does.
+    /// Returns a binary that runs on the host `name`, preferring `own`.
     ///
     /// # Errors
-    /// Nothing that is at hand does; says why not, and how to make it.
+    /// Returns an error if no available binary runs there. The error explains why, and how to build
+    /// one.
     pub(super) async fn choose(
         &self,
         name: &str,
@@ -59,14 +61,14 @@ impl Binaries {
         for directory in &self.directories {
             let path = directory.join(format!("k3sup-rs-{}", kind.machine));
             if !path.is_file() {
-                reasons.push(format!("{} is not there", path.display()));
+                reasons.push(format!("{} does not exist", path.display()));
                 continue;
             }
             let executor = self.at(&path);
             let loaded = executor.load().await?;
             match fits(loaded, kind) {
                 Ok(()) if loaded.is_this_version() => return Ok(executor),
-                Ok(()) => reasons.push(format!("{} is of another version", path.display())),
+                Ok(()) => reasons.push(format!("{} is a different version", path.display())),
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
             }
         }
@@ -74,8 +76,8 @@ impl Binaries {
         Err(RemoteError::Executor {
             message: format!("{}; nothing was pushed", reasons.join("; ")),
             hint: Some(format!(
-                "make a static one in this program's source: `.ci/dist {machine}`, then run again \
-                 with `--bin-dir target/dist`"
+                "build a static binary in the k3sup-rs source tree with `.ci/dist \
+                     {machine}`, then run again with `--bin-dir target/dist`"
             )),
         })
     }
@@ -99,7 +101,7 @@ impl Kind<'_> {
     }
 }
 
-/// Whether a binary runs on such a host, or why not.
+/// Checks whether a binary runs on this kind of host, and returns the reason if it does not.
 fn fits(binary: &Loaded, kind: Kind<'_>) -> Result<(), String> {
     let (Some(machine), Some(needs)) = (binary.machine, binary.needs) else {
         return Err("is not a Linux binary".to_owned());
@@ -118,7 +120,8 @@ mod tests {
         Kind { machine, library: Has::parse(library) }
     }
 
-    /// This binary with another machine's number in its header (`e_machine` of elf.h).
+    /// Writes a copy of this binary with the aarch64 machine number in its header (`e_machine` in
+    /// `elf.h`).
     fn for_aarch64(path: &Path) {
         let mut bytes = std::fs::read("/proc/self/exe").unwrap();
         bytes[18] = 183;
@@ -140,11 +143,11 @@ mod tests {
         let (own, arm) = (Executor::own(), kind("aarch64", "-"));
         let error = binaries.choose("one", &own, arm).await.unwrap_err().to_string();
         assert!(error.contains("one is aarch64: this program is built for"), "{error}");
-        assert!(error.contains("k3sup-rs-aarch64 is not there; nothing was pushed"), "{error}");
+        assert!(error.contains("k3sup-rs-aarch64 does not exist; nothing was pushed"), "{error}");
         let path = dir.path().join("k3sup-rs-aarch64");
         for_aarch64(&path);
         assert_eq!(binaries.choose("one", &own, arm).await.unwrap().path(), path);
-        // Read once: what becomes of the file does not matter any more.
+        // The file is read only once, so later changes to it have no effect.
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, "").unwrap();
         assert_eq!(binaries.choose("two", &own, arm).await.unwrap().path(), path);

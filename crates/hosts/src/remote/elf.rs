@@ -1,6 +1,5 @@
-//! What a Linux binary needs of a host: the machine and the C library, as its ELF headers say.
-//!
-//! Pure: bytes in, facts out.
+//! Determines from ELF headers which machine and C library a Linux binary requires. Performs no
+//! I/O.
 
 use std::fmt;
 
@@ -15,11 +14,11 @@ pub(super) struct Glibc(u32, u32);
 /// The C library that a binary is linked to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// None: it is static.
+    /// No C library: the binary is statically linked.
     Nothing,
     /// musl's loader.
     Musl,
-    /// glibc, at least of this version.
+    /// glibc of at least this version.
     Glibc(Glibc),
 }
 
@@ -30,7 +29,7 @@ pub(super) enum Has {
     Glibc(Glibc),
     /// musl.
     Musl,
-    /// It could not be found out.
+    /// The C library could not be determined.
     Unknown,
 }
 
@@ -55,13 +54,14 @@ impl fmt::Display for Has {
         match self {
             Self::Glibc(version) => version.fmt(f),
             Self::Musl => f.write_str("musl"),
-            Self::Unknown => f.write_str("a C library that is not known"),
+            Self::Unknown => f.write_str("an unknown C library"),
         }
     }
 }
 
 impl Has {
-    /// As the script that looks for the executor says it: `glibc-2.36`, `musl`, or something else.
+    /// Parses the value that the executor lookup script prints: `glibc-2.36`, `musl`, or anything
+    /// else for unknown.
     pub(super) fn parse(word: &str) -> Self {
         match word.strip_prefix("glibc-").and_then(version) {
             Some(version) => Self::Glibc(version),
@@ -70,8 +70,8 @@ impl Has {
         }
     }
 
-    /// Whether a binary with these needs starts. Of a host that does not say it is found out by
-    /// trying.
+    /// Returns whether a binary with these requirements can start. If the host's library is
+    /// unknown, returns `true` so that the binary is tried.
     pub(super) fn meets(self, needs: Needs) -> bool {
         match (needs, self) {
             (Needs::Nothing, _) | (_, Self::Unknown) | (Needs::Musl, Self::Musl) => true,
@@ -81,14 +81,14 @@ impl Has {
     }
 }
 
-/// `2.36`, `2.2.5`: what comes after the second number does not matter.
+/// Parses a version such as `2.36` or `2.2.5`, ignoring everything after the second number.
 fn version(text: &str) -> Option<Glibc> {
     let mut parts = text.split('.');
     let major = parts.next()?.parse().ok()?;
     Some(Glibc(major, parts.next()?.parse().ok()?))
 }
 
-/// What the binary needs; `None` when it cannot be read as ELF.
+/// Returns the C library that the binary requires, or `None` if it is not a valid ELF file.
 pub(super) fn needs(bytes: &[u8]) -> Option<Needs> {
     match object::FileKind::parse(bytes).ok()? {
         object::FileKind::Elf32 => of::<FileHeader32<Endianness>>(bytes),

@@ -1,9 +1,9 @@
-//! How the executor is started as the user it shall work as: directly, or by sudo or doas, with or
-//! without a password.
+//! Starts the executor as the target user: directly, or through sudo or doas, with or without a
+//! password.
 //!
-//! A password travels over standard input, or the channel's own terminal, when it is asked for: by
-//! sudo with a prompt that nobody can guess. It is given once: a second question means that it was
-//! wrong, and a third wrong one might lock the account.
+//! A password is sent over standard input or the channel's terminal, and only in response to a
+//! prompt. sudo is given a prompt that cannot be guessed. The password is sent once: a second
+//! prompt means that it was wrong, and a third failure could lock the account.
 
 use tokio::io::AsyncWriteExt as _;
 
@@ -14,32 +14,32 @@ use super::target::{Become, Method};
 use crate::protocol::COMMAND;
 use crate::secret::Secret;
 
-/// How the executor is started.
+/// The privilege escalation with which the executor is started.
 #[derive(Clone, Debug)]
 pub(super) enum Way {
-    /// As who is logged in.
+    /// Run as the login user.
     Direct,
-    /// As another.
+    /// Run as another user.
     Other(Other),
 }
 
-/// Another user, and how to become it.
+/// The user to become and the method to use.
 #[derive(Clone, Debug)]
 pub(super) struct Other {
     pub(super) user: String,
     method: Method,
-    /// Without one, none may be asked for.
+    /// The password. Without one, the program must not prompt.
     password: Option<Secret>,
-    /// The program wants a terminal.
+    /// Whether the program requires a terminal.
     terminal: bool,
 }
 
-/// What a start is recognised by.
+/// The values that identify one launch of the executor.
 #[derive(Clone, Debug)]
 pub(super) struct Start {
-    /// Not to be guessed, hex.
+    /// An unguessable hex nonce.
     pub(super) nonce: String,
-    /// The executor's hash, if it is verified.
+    /// The executor's hash, if it has been verified.
     pub(super) sha256: Option<String>,
 }
 
@@ -48,28 +48,29 @@ impl Start {
         Self { nonce: format!("{:032x}", rand::random::<u128>()), sha256 }
     }
 
-    /// What the executor prints before the first frame.
+    /// Returns the line that the executor prints before its first frame.
     pub(super) fn marker(&self) -> String {
         format!("k3sup-rs {} ready", self.nonce)
     }
 
-    /// What sudo shall ask with.
+    /// Returns the password prompt that sudo is configured to use.
     pub(super) fn prompt(&self) -> String {
         format!("k3sup-rs {} password:", self.nonce)
     }
 }
 
 impl Way {
-    /// From what the inventory says.
+    /// Derives the escalation from the inventory's `become` settings.
     pub(super) fn of(escalation: Option<&Become>) -> Result<Self, RemoteError> {
         let Some(Become { user, password, method }) = escalation else { return Ok(Self::Direct) };
-        // Never an option, never another argument: useradd's grammar or a number.
+        // Accept only `useradd`'s grammar or a number, so that the name cannot become an option or
+        // another argument.
         let fine = !user.is_empty()
             && !user.starts_with('-')
             && user.chars().all(|c| c.is_ascii_alphanumeric() || "_-.$".contains(c));
         if !fine {
             return Err(RemoteError::Become {
-                message: format!("{user:?} cannot be the name of a user"),
+                message: format!("{user:?} is not a valid user name"),
                 hint: Some("see become_user / ansible_become_user".to_owned()),
             });
         }
@@ -77,12 +78,13 @@ impl Way {
             user: user.clone(),
             method: *method,
             password: password.clone(),
-            // doas takes a password from a terminal only.
+            // doas reads a password only from a terminal.
             terminal: *method == Method::Doas && password.is_some(),
         }))
     }
 
-    /// For this machine: directly when the process is that user already.
+    /// Adjusts the escalation for the control node: none is needed if this process already runs as
+    /// the target user.
     pub(super) fn here(self) -> Self {
         let own = crate::host::user_name(rustix::process::geteuid().as_raw());
         if self.user() == Some(&own) { Self::Direct } else { self }
@@ -92,23 +94,23 @@ impl Way {
         matches!(self, Self::Direct)
     }
 
-    /// The user to become.
+    /// Returns the user to become.
     pub(super) fn user(&self) -> Option<&str> {
         self.other().map(|other| other.user.as_str())
     }
 
-    /// Whether the executor is started on a terminal.
+    /// Returns whether the executor is started on a terminal.
     pub(super) fn on_terminal(&self) -> bool {
         self.other().is_some_and(|other| other.terminal)
     }
 
-    /// Whether a password may be asked for before the executor speaks.
+    /// Returns whether a password prompt may appear before the executor's first output.
     pub(super) fn may_ask(&self) -> bool {
         self.other().is_some_and(|other| other.password.is_some())
     }
 
-    /// The same on a terminal, when `said` is a demand for one (`requiretty` in sudoers(5)) that was
-    /// not met. The word is the same in every language that sudo speaks.
+    /// Returns the same escalation with a terminal, if `said` shows an unmet demand for one
+    /// (`requiretty` in sudoers(5)). The word "tty" appears in every translation of sudo's message.
     pub(super) fn with_terminal(&self, said: &str) -> Option<Self> {
         let other = self.other()?;
         let demanded = said.contains("tty") && said.contains(other.program());
@@ -123,7 +125,7 @@ impl Way {
         }
     }
 
-    /// Program and arguments that start the executor at `path`.
+    /// Returns the program and arguments that start the executor at `path`.
     pub(super) fn argv(&self, path: &str, start: &Start) -> Vec<String> {
         let mut argv = self.other().map(|other| other.argv(start)).unwrap_or_default();
         let [host, marker] = COMMAND;
@@ -143,7 +145,7 @@ impl Other {
         }
     }
 
-    /// Up to `--`, after which the executor's own words stand.
+    /// Returns the arguments up to and including `--`. The executor's own arguments follow them.
     fn argv(&self, start: &Start) -> Vec<String> {
         let prompt = start.prompt();
         let how: &[&str] = match (self.method, &self.password) {
@@ -156,7 +158,7 @@ impl Other {
         how.iter().chain(&whom).map(|word| (*word).to_owned()).collect()
     }
 
-    /// What the program asks for the password with. That of doas cannot be chosen.
+    /// Returns the program's password prompt. doas does not allow a custom one.
     fn prompt(&self, start: &Start) -> String {
         match self.method {
             Method::Sudo => start.prompt(),
@@ -171,11 +173,11 @@ impl Other {
                 self.program(),
                 self.user
             ),
-            hint: Some("it was tried once only, so that no account is locked".to_owned()),
+            hint: Some("the password was tried only once, to avoid locking the account".to_owned()),
         }
     }
 
-    /// Why it did not let us, from what it said.
+    /// Builds the error for a refused escalation from the program's output.
     fn refusal(&self, text: &str) -> RemoteError {
         let program = self.program();
         let hint = if text.contains("not found") {
@@ -183,9 +185,10 @@ impl Other {
                 "install {program} on the host, set ansible_become_method, or log in as that user"
             )
         } else if text.contains("tty") {
-            format!("{program} wants a terminal, which there is over SSH only")
+            format!("{program} requires a terminal, which is available only over SSH")
         } else if self.password.is_none() {
-            format!("give a password (-K, ansible_become_password), or let {program} ask for none")
+            format!("provide a password (-K, ansible_become_password), or configure {program} not \
+                 to require one")
         } else {
             format!("see {program}'s configuration on the host, or log in as that user")
         };
@@ -196,8 +199,8 @@ impl Other {
     }
 }
 
-/// The first line of ours that a started process prints; `None` when it ended without one. A
-/// password that is asked for is given.
+/// Returns the first k3sup-rs line that a started process prints, or `None` if it exits without
+/// one. Sends the password if prompted.
 pub(super) async fn first_line(
     pipe: &mut Pipe,
     way: &Way,
@@ -228,7 +231,7 @@ pub(super) async fn first_line(
     }
 }
 
-/// What was said beside the executor's own lines, our question left out.
+/// Returns the process's output other than the executor's own lines and our password prompt.
 pub(super) fn spoken(pipe: &Pipe, way: &Way, start: &Start) -> String {
     let mut text = pipe.said.borrow().text();
     if way.on_terminal() {
@@ -237,7 +240,8 @@ pub(super) fn spoken(pipe: &Pipe, way: &Way, start: &Start) -> String {
     clean(&text.replace(&start.prompt(), "\n"))
 }
 
-/// What is said when there is no line of ours in time: something else is asked for, perhaps.
+/// Builds the error for an executor that printed nothing in time, possibly because of an unexpected
+/// prompt.
 pub(super) fn silent(
     name: &str,
     pipe: &Pipe,
@@ -248,25 +252,25 @@ pub(super) fn silent(
     let text = spoken(pipe, way, start);
     match way.other() {
         Some(other) if !text.is_empty() => RemoteError::Become {
-            message: format!("{} on {name} waits for something else: {text}", other.program()),
-            hint: Some("only a password can be given".to_owned()),
+            message: format!("{} on {name} is waiting at an unexpected prompt: {text}", other.program()),
+            hint: Some("only password prompts are supported".to_owned()),
         },
         _ => RemoteError::Unreachable {
-            message: format!("{name} did not start the executor in {seconds} s"),
+            message: format!("{name} did not start the executor within {seconds} s"),
             hint: None,
         },
     }
 }
 
-/// Why a start came to nothing, from what was said and the exit status.
+/// Builds the error for a failed launch from the process's output and exit status.
 pub(super) async fn explain(pipe: &mut Pipe, way: &Way, start: &Start) -> RemoteError {
     let ended = pipe.said.wait_for(|said| said.status.is_some());
-    // A host that does not say is explained without.
+    // If no exit status arrives in time, continue without it.
     let _ = tokio::time::timeout(std::time::Duration::from_secs(2), ended).await;
     let status = pipe.said.borrow().status;
     let text = spoken(pipe, way, start);
     if let Some(other) = way.other().filter(|other| text.contains(other.program())) {
-        // Where only one try is allowed, the second question does not come.
+        // If only one attempt is allowed, there is no second prompt.
         let wrong = ["incorrect password", "Authentication failed", "Authorization failed"];
         if other.password.is_some() && wrong.iter().any(|words| text.contains(words)) {
             return other.wrong_password();
@@ -274,12 +278,12 @@ pub(super) async fn explain(pipe: &mut Pipe, way: &Way, start: &Start) -> Remote
         return other.refusal(&text);
     }
     let (reason, hint) = match status {
-        Some(126) => ("it may not be executed", Some("is the file system mounted noexec?")),
+        Some(126) => ("execution is not permitted", Some("is the file system mounted noexec?")),
         Some(127) => (
-            "it or its loader is not there",
+            "the binary or its loader was not found",
             Some("a statically linked build runs on hosts with another C library"),
         ),
-        Some(_) | None => ("it ended at once", None),
+        Some(_) | None => ("it exited immediately", None),
     };
     let text = if text.is_empty() { String::new() } else { format!(": {text}") };
     RemoteError::Executor {

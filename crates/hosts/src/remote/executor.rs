@@ -1,5 +1,4 @@
-//! The executor's binary on this machine: its hash, for which machines it is, and its bytes for the
-//! way.
+//! The executor binary on the control node: its hash, its target machine and the bytes to upload.
 
 use std::fmt;
 use std::fs::File;
@@ -18,29 +17,29 @@ use super::packed;
 use crate::digest::Sha256;
 use crate::host::files::Hashes;
 
-/// How far into a file its ELF header tells the machine (elf(5), `e_machine`).
+/// The number of ELF header bytes needed to read the machine (elf(5), `e_machine`).
 const ELF_HEADER_BYTES: usize = 20;
 
-/// A binary that is pushed to hosts. Read once, when first needed.
+/// A binary that is pushed to hosts. It is read once, on first use.
 pub struct Executor {
     path: PathBuf,
     sha256: OnceCell<String>,
     loaded: OnceCell<Loaded>,
     compressed: OnceCell<Bytes>,
-    /// Where the packed bytes are kept for later runs, if anywhere.
+    /// The directory that caches the compressed binary for later runs, if any.
     kept: Option<PathBuf>,
 }
 
-/// What is known of a binary that was read.
+/// The content and properties of a binary that has been read.
 #[derive(Clone, Debug)]
 pub(crate) struct Loaded {
-    /// Hex.
+    /// The hex-encoded SHA-256.
     pub(crate) sha256: String,
-    /// As `uname -m` calls the machine; `None` when it is not an ELF binary we know.
+    /// The machine name as `uname -m` reports it, or `None` if this is not a recognized ELF binary.
     pub(crate) machine: Option<&'static str>,
-    /// The C library that it is linked to; `None` when it is not a binary.
+    /// The required C library, or `None` if the file is not a binary.
     pub(super) needs: Option<Needs>,
-    /// The whole of it.
+    /// The complete file content.
     pub(crate) bytes: Bytes,
 }
 
@@ -51,7 +50,7 @@ impl fmt::Debug for Executor {
 }
 
 impl Executor {
-    /// This very program, also when its file was replaced since it started.
+    /// Returns the running program, even if its file has been replaced since it started.
     pub fn own() -> Arc<Self> {
         static OWN: OnceLock<Arc<Executor>> = OnceLock::new();
         let path = if cfg!(target_os = "linux") {
@@ -62,36 +61,38 @@ impl Executor {
         Arc::clone(OWN.get_or_init(|| Self::kept_at(path, packed::directory())))
     }
 
-    /// `k3sup-rs-executor` beside this program, if it is there and speaks the same; else this program.
+    /// Returns `k3sup-rs-executor` from this program's directory if it exists and uses the same
+    /// protocol, otherwise this program.
     pub(crate) async fn small() -> Arc<Self> {
         static SMALL: OnceCell<Option<Arc<Executor>>> = OnceCell::const_new();
         let small = SMALL.get_or_init(|| async {
             let path = std::env::current_exe().ok()?.with_file_name("k3sup-rs-executor");
             let small = Self::kept_at(path, packed::directory());
-            // So that the hash is remembered.
+            // Hash it now so that the hash is cached.
             small.sha256().await.ok()?;
             crate::protocol::is_marked(&small.load().await.ok()?.bytes).then_some(small)
         });
         small.await.clone().unwrap_or_else(Self::own)
     }
 
-    /// The binary at `path`, for example one for another kind of machine.
+    /// Returns the binary at `path`, for example one built for another architecture.
     pub fn at(path: impl Into<PathBuf>) -> Arc<Self> {
         Self::kept_at(path, None)
     }
 
-    /// The binary at `path`, which is packed once for all runs that keep it in `kept`.
+    /// Returns the binary at `path`, whose compressed form is cached across runs in `kept`.
     pub(super) fn kept_at(path: impl Into<PathBuf>, kept: Option<PathBuf>) -> Arc<Self> {
         let (sha256, loaded, compressed) = Default::default();
         Arc::new(Self { path: path.into(), sha256, loaded, compressed, kept })
     }
 
-    /// Where it is on this machine.
+    /// Returns the binary's path on the control node.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its hash in hex, which an earlier run may have remembered: a host that has it needs no more.
+    /// Returns the hex-encoded hash, possibly cached by an earlier run. The hash is all that is
+    /// needed for a host that already has the binary.
     pub(crate) async fn sha256(&self) -> Result<&str, RemoteError> {
         if let Some(loaded) = self.loaded.get() {
             return Ok(&loaded.sha256);
@@ -100,12 +101,12 @@ impl Executor {
         self.sha256.get_or_try_init(hashed).await.map(String::as_str)
     }
 
-    /// Reads it, the first time.
+    /// Reads the binary on first use.
     pub(crate) async fn load(&self) -> Result<&Loaded, RemoteError> {
         self.loaded.get_or_try_init(|| self.look(read)).await
     }
 
-    /// Does `work` on its file, which blocks.
+    /// Runs the blocking function `work` on the binary's file.
     async fn look<T: Send + 'static>(
         &self,
         work: fn(&Path, &Hashes) -> io::Result<T>,
@@ -119,7 +120,8 @@ impl Executor {
         })
     }
 
-    /// Its bytes in gzip's format, compressed the first time or found from an earlier run.
+    /// Returns the gzip-compressed binary, compressing it on first use unless an earlier run cached
+    /// it.
     pub(crate) async fn compressed(&self) -> Result<Bytes, RemoteError> {
         let loaded = self.load().await?;
         let compressed = self.compressed.get_or_try_init(|| async {
@@ -136,7 +138,7 @@ impl Executor {
     }
 }
 
-/// The hashes of programs that this machine remembers.
+/// Returns the control node's cache of program hashes.
 pub(crate) fn hashes() -> Hashes {
     hashes_beside(packed::directory().as_deref())
 }
@@ -155,7 +157,7 @@ fn read(path: &Path, hashes: &Hashes) -> io::Result<Loaded> {
 }
 
 impl Loaded {
-    /// Whether it is a build of this very version.
+    /// Returns whether the binary has exactly this program's version.
     pub(super) fn is_this_version(&self) -> bool {
         crate::version::of_binary(&self.bytes).as_deref() == Some(crate::version::own())
     }
@@ -173,14 +175,14 @@ fn pack(loaded: &Loaded, kept: Option<&Path>) -> io::Result<Bytes> {
 }
 
 fn compress(bytes: &[u8]) -> io::Result<Bytes> {
-    // Level 4 has most of the gain for a third of level 6's time on this kind of data.
+    // On this kind of data, level 4 achieves most of level 6's compression in a third of the time.
     let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 2), Compression::new(4));
     encoder.write_all(bytes)?;
     encoder.finish().map(Bytes::from)
 }
 
-/// The machine that an ELF binary is for, as `uname -m` calls it (the numbers are `EM_…` of
-/// elf.h).
+/// Returns the target machine of an ELF binary as `uname -m` names it. The numbers are the `EM_…`
+/// constants in `elf.h`.
 fn machine(bytes: &[u8]) -> Option<&'static str> {
     let header: &[u8; ELF_HEADER_BYTES] = bytes.first_chunk()?;
     let [0x7f, b'E', b'L', b'F', class, order, .., low, high] = *header else { return None };
@@ -198,7 +200,7 @@ fn machine(bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Whether a host that calls itself `uname` runs binaries for `machine`.
+/// Returns whether a host whose `uname -m` is `uname` can run binaries for `machine`.
 pub(crate) fn runs(uname: &str, machine: &str) -> bool {
     match machine {
         "arm" => uname.starts_with("armv") || uname == "aarch64",

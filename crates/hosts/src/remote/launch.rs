@@ -1,4 +1,4 @@
-//! From a started process to a greeted executor.
+//! Completes the handshake with a newly started executor process.
 
 use std::time::Duration;
 
@@ -10,20 +10,21 @@ use super::pipe::Pipe;
 use super::session::{FrameSession, greeting};
 use crate::host::frame;
 
-/// How long a host may take to hash and start the executor. sudo may ask a directory server.
+/// The time that a host gets to hash and start the executor. sudo may have to query a directory
+/// server.
 const START_TIME: Duration = Duration::from_secs(60);
 
-/// What a host said when it was asked to start the executor.
+/// The outcome of an attempt to start the executor.
 pub(super) enum Started {
-    /// It runs.
+    /// The executor is running.
     Session(Box<FrameSession>),
-    /// It has none that is right; the rest of its line.
+    /// The host lacks the right executor. Holds the rest of its response line.
     Answer(String),
-    /// It is to be started so, on a terminal.
+    /// The launch must be retried with this escalation, on a terminal.
     Again(Way),
 }
 
-/// Greets the executor that `pipe` leads to.
+/// Performs the handshake with the executor at the other end of `pipe`.
 pub(super) async fn greet(
     name: &str,
     pipe: Pipe,
@@ -33,28 +34,28 @@ pub(super) async fn greet(
     match begin(name, pipe, way, start).await? {
         Started::Session(session) => Ok(*session),
         Started::Again(_) => Err(RemoteError::Become {
-            message: format!("on {name} no user becomes another without a terminal"),
+            message: format!("switching users on {name} requires a terminal"),
             hint: Some("run this as that user, or see requiretty in sudoers(5)".to_owned()),
         }),
         Started::Answer(answer) => Err(RemoteError::Executor {
-            message: format!("the executor on {name} says {answer:?} in place of a greeting"),
+            message: format!("the executor on {name} sent {answer:?} instead of a greeting"),
             hint: None,
         }),
     }
 }
 
-/// Like [`greet`] where the far end may answer otherwise.
+/// Like [`greet`], but allows for responses other than a greeting.
 pub(super) async fn begin(
     name: &str,
     mut pipe: Pipe,
     way: &Way,
     start: &Start,
 ) -> Result<Started, RemoteError> {
-    // Sent at once, the greeting costs no round trip; but sudo would take it for the password, and
-    // a terminal may lose what comes before its modes are set.
+    // Sending the greeting immediately saves a round trip. However, sudo would read it as the
+    // password, and a terminal may drop input that arrives before its modes are set.
     let at_once = !way.may_ask() && !way.on_terminal();
     if at_once && let Ok(body) = frame::encode(&greeting()) {
-        // If it cannot be written, the process has ended: its last words are read below.
+        // A failed write means that the process has exited. Its final output is read below.
         let _ = frame::write(&mut pipe.input, &body).await;
     }
     let line = timeout(START_TIME, first_line(&mut pipe, way, start)).await;

@@ -1,4 +1,4 @@
-//! `connection: local`: the executor as a child process of this one.
+//! Implements `connection: local`, which runs the executor as a child process.
 
 use std::process::Stdio;
 
@@ -11,10 +11,10 @@ use super::escalation::{Start, Way};
 use super::executor::Executor;
 use super::pipe::{Pipe, Said, listen};
 
-/// Starts the executor on this machine.
+/// Starts the executor on the control node.
 pub(super) fn spawn(executor: &Executor, way: &Way, start: &Start) -> Result<Pipe, RemoteError> {
     let mut path = executor.path().to_owned();
-    // sudo starts another process, in which /proc/self is that one.
+    // Resolve the link now, because under sudo `/proc/self` would refer to a different process.
     if !way.is_direct()
         && let Ok(real) = std::fs::read_link(&path)
     {
@@ -23,7 +23,7 @@ pub(super) fn spawn(executor: &Executor, way: &Way, start: &Start) -> Result<Pip
     run(&way.argv(&path.to_string_lossy(), start))
 }
 
-/// Starts a program with pipes; it is killed when the pipe is dropped.
+/// Starts a program with piped streams. The process is killed when the pipe is dropped.
 pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
     let failed = |error: std::io::Error| RemoteError::Executor {
         message: format!("cannot start {}: {error}", argv.first().map_or("", String::as_str)),
@@ -34,7 +34,7 @@ pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
     };
     let mut child = Command::new(program)
         .args(arguments)
-        // What it is told to work on is this machine, wherever it was started from.
+        // The executor must work on the real machine, even if we were started inside a lab host.
         .env_remove(crate::lab::ROOT_VARIABLE)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

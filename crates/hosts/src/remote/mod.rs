@@ -1,7 +1,8 @@
-//! Reaching a host: connections, host keys, pushing the executor, and one channel for a whole play.
+//! Access to remote hosts: connections, host keys, pushing the executor, and one channel for a
+//! whole play.
 //!
-//! Knows nothing of playbooks and plans: it carries [`crate::protocol`] frames.
-//! [`connect`] leads from a [`Target`] to a [`Session`].
+//! This module only carries [`crate::protocol`] frames and is unaware of playbooks and plans.
+//! [`connect`] turns a [`Target`] into a [`Session`].
 
 mod binaries;
 pub(crate) mod config;
@@ -41,54 +42,54 @@ pub use target::{
 use crate::lab::LabHost;
 use crate::protocol::{Change, Done, HostError, Observed, Read};
 
-/// Why a host could not be reached or was lost.
+/// An error connecting to a host or keeping the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoteError {
-    /// No connection, or it was lost.
+    /// The connection failed or was lost.
     #[error("{message}")]
     Unreachable {
-        /// What and why.
+        /// A description of the failure and its cause.
         message: String,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<String>,
     },
-    /// The host's key is not the one that is known, or is revoked, or is not known and may not be
-    /// learned.
+    /// The host key has changed, is revoked, or is unknown and may not be recorded.
     #[error("{message}")]
     HostKey {
-        /// What and why, with file and line and both fingerprints.
+        /// A description of the failure, with the file, line and both fingerprints.
         message: String,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<String>,
     },
-    /// None of the ways to log in was accepted.
+    /// All authentication methods were rejected.
     #[error("{message}")]
     Authentication {
-        /// What was tried.
+        /// A description of the methods that were tried.
         message: String,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<String>,
     },
-    /// `sudo` or its like was refused, or wants a password.
+    /// Privilege escalation (such as `sudo`) was refused or requires a password.
     #[error("{message}")]
     Become {
-        /// What and why.
+        /// A description of the failure and its cause.
         message: String,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<String>,
     },
-    /// The executor could not be pushed or started (architecture, disk, noexec…).
+    /// The executor could not be pushed or started, for example because of the architecture, a full
+    /// disk or `noexec`.
     #[error("{message}")]
     Executor {
-        /// What and why.
+        /// A description of the failure and its cause.
         message: String,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<String>,
     },
 }
 
 impl RemoteError {
-    /// The same with who is to blame in front.
+    /// Prefixes the message with `who`, the source of the error.
     fn because_of(mut self, who: &str) -> Self {
         let (Self::Unreachable { message, .. }
         | Self::HostKey { message, .. }
@@ -100,30 +101,31 @@ impl RemoteError {
     }
 }
 
-/// An open channel to a host's executor. One at a time is used per host.
+/// An open channel to a host's executor. Only one is in use per host at a time.
 pub trait Session: Send {
-    /// Takes all `reads` in one round trip; one result per read, in order.
+    /// Performs all `reads` in one round trip and returns one result per read, in order.
     fn read(
         &mut self,
         reads: Vec<Read>,
     ) -> BoxFuture<'_, Result<Vec<Result<Observed, HostError>>, RemoteError>>;
 
-    /// Makes `changes` in order in one round trip and stops at the first that fails; one result per
-    /// change that was tried. After a lost connection the outcome is unknown and must be observed.
+    /// Applies `changes` in order in one round trip, stopping at the first failure, and returns one
+    /// result per attempted change. If the connection is lost, the outcome is unknown and the host
+    /// must be observed again.
     fn change(
         &mut self,
         changes: Vec<Change>,
     ) -> BoxFuture<'_, Result<Vec<Result<Done, HostError>>, RemoteError>>;
 
-    /// Round trips used so far, the connection's own handshakes not counted.
+    /// Returns the number of round trips so far, excluding the connection's handshakes.
     fn round_trips(&self) -> u64;
 }
 
-/// Connects to a host, pushes the executor if the host has not this very one, starts it and greets
-/// it.
+/// Connects to a host, pushes the executor unless the host already has this exact binary, starts it
+/// and performs the handshake.
 ///
 /// # Errors
-/// Each kind of [`RemoteError`]; nothing is retried.
+/// Can return any kind of [`RemoteError`]. Nothing is retried.
 pub async fn connect(
     target: &Target,
     options: &ConnectOptions,
@@ -156,7 +158,8 @@ pub async fn connect(
     Ok(Box::new(session))
 }
 
-/// Starts a lab host if it is not up. Its keys were made by the lab itself: nothing is learned.
+/// Starts a lab host unless it is running. The lab generated its keys, so no new key needs to be
+/// recorded.
 async fn lab_access(host: LabHost) -> Result<SshTarget, RemoteError> {
     let started = tokio::task::spawn_blocking(move || crate::lab::ensure(&host)).await;
     let access = started

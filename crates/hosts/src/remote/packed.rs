@@ -1,7 +1,9 @@
-//! Packed executors, kept on this machine from run to run: packing one takes longer than most runs.
+//! Caches compressed executors on the control node between runs, because compressing one takes
+//! longer than most runs.
 //!
-//! A file is named by the SHA-256 of the binary and begins with the SHA-256 of the rest, by which a
-//! damaged one is told. It is a cache: whatever is wrong with it, the binary is packed again.
+//! Each file is named after the SHA-256 of the binary and starts with the SHA-256 of its remaining
+//! content, which detects corruption. If an entry is invalid for any reason, the binary is
+//! compressed again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,13 +15,14 @@ use etcetera::BaseStrategy as _;
 use crate::digest::Sha256;
 use crate::host::files::{make_private_directory, replace_private};
 
-/// How many are kept: this program's, those of other machines, and of the last versions.
+/// The number of cache entries to keep: enough for this program, other architectures and recent
+/// versions.
 const KEPT_MAX: usize = 6;
 
-/// Bytes of a SHA-256.
+/// The length of a SHA-256 digest in bytes.
 const HASH_BYTES: usize = 32;
 
-/// `~/.cache/k3sup-rs/packed`; `None` without a home.
+/// Returns `~/.cache/k3sup-rs/packed`, or `None` if there is no home directory.
 pub(super) fn directory() -> Option<PathBuf> {
     let base = etcetera::choose_base_strategy().ok()?;
     Some(base.cache_dir().join("k3sup-rs/packed"))
@@ -29,7 +32,8 @@ fn place(directory: &Path, sha256: &str) -> PathBuf {
     directory.join(format!("{sha256}.gz"))
 }
 
-/// What is kept for the binary whose hash in hex is `sha256`; `None` when it is not there, or damaged.
+/// Returns the cached data for the binary with the hex hash `sha256`, or `None` if it is missing or
+/// corrupt.
 pub(super) fn find(directory: &Path, sha256: &str) -> Option<Bytes> {
     let mut bytes = Bytes::from(fs::read(place(directory, sha256)).ok()?);
     if bytes.len() < HASH_BYTES {
@@ -39,13 +43,14 @@ pub(super) fn find(directory: &Path, sha256: &str) -> Option<Bytes> {
     (Sha256::digest(&bytes)[..] == hash[..]).then_some(bytes)
 }
 
-/// Keeps it, 0600 and complete at once, and the newest of the others. Without room there is none.
+/// Stores an entry atomically with mode 0600, and prunes all but the newest entries. If the write
+/// fails, for example on a full disk, nothing is cached.
 pub(super) fn keep(directory: &Path, sha256: &str, packed: &[u8]) {
     let content = [&Sha256::digest(packed)[..], packed].concat();
     let kept = make_private_directory(directory)
         .and_then(|()| replace_private(&place(directory, sha256), &content));
     if let Err(error) = kept {
-        tracing::debug!(%error, "the packed executor is not kept");
+        tracing::debug!(%error, "cannot cache the compressed executor");
         return;
     }
     forget_old(directory);
@@ -61,7 +66,7 @@ fn forget_old(directory: &Path) {
     all.sort();
     let surplus = all.len().saturating_sub(KEPT_MAX);
     for (_, path) in all.into_iter().take(surplus) {
-        // Another run may have been faster.
+        // Another run may have removed it already.
         let _ = fs::remove_file(path);
     }
 }

@@ -1,57 +1,58 @@
-//! A running process with its three streams, on this machine or at the far end of a channel.
+//! A running process with its three standard streams, either local or at the remote end of a
+//! channel.
 
 use std::any::Any;
 
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 
-/// Most of a process's standard error that is kept: its end.
+/// The maximum amount of standard error to keep. The most recent output is kept.
 const ERRORS_KEPT_BYTES: usize = 16 * 1024;
 
 /// A process and its streams.
 pub(crate) struct Pipe {
-    /// Its standard input.
+    /// The process's standard input.
     pub(crate) input: Box<dyn AsyncWrite + Send + Unpin>,
-    /// Its standard output.
+    /// The process's standard output.
     pub(crate) output: Box<dyn AsyncBufRead + Send + Unpin>,
-    /// What it says on the side, and how it ended.
+    /// The process's standard error and exit status.
     pub(crate) said: watch::Receiver<Said>,
-    /// What came over the output before the first line of ours: login scripts, and on a terminal
-    /// all that is said on the side.
+    /// The output that preceded our first line: that of login scripts and, on a terminal, standard
+    /// error too.
     pub(crate) heard: String,
-    /// What must live as long as the process is used.
+    /// Resources that must stay alive while the process is in use.
     pub(crate) _keep: Box<dyn Any + Send>,
 }
 
-/// What a process said on standard error, and its exit status once it has ended.
+/// A process's standard error, and its exit status once it has exited.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Said {
     bytes: Vec<u8>,
-    /// As a shell counts: 128 + n for signal n.
+    /// The exit status as a shell reports it: 128 + n for signal n.
     pub(crate) status: Option<u32>,
 }
 
 impl Said {
-    /// Adds to what was said.
+    /// Appends to the captured output.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         let excess = self.bytes.len().saturating_sub(ERRORS_KEPT_BYTES);
         self.bytes.drain(..excess);
     }
 
-    /// How often `text` occurs in it.
+    /// Counts the occurrences of `text` in the captured output.
     pub(crate) fn count(&self, text: &str) -> usize {
         String::from_utf8_lossy(&self.bytes).matches(text).count()
     }
 
-    /// It as text for a person: trimmed, on one line, without control characters, so that a host
-    /// cannot write to the terminal.
+    /// Returns the output for display: trimmed, on one line and without control characters, so that
+    /// a host cannot control the user's terminal.
     pub(crate) fn text(&self) -> String {
         clean(&String::from_utf8_lossy(&self.bytes))
     }
 }
 
-/// Text of a host for a person: trimmed, on one line, without control characters.
+/// Sanitizes text from a host for display: trimmed, on one line and without control characters.
 pub(crate) fn clean(text: &str) -> String {
     let lines: Vec<String> = text
         .lines()
@@ -62,13 +63,13 @@ pub(crate) fn clean(text: &str) -> String {
     lines.join("; ")
 }
 
-/// Waits until the process, or the channel to it, is gone. A write to a channel that waits for room
-/// is not woken when the connection ends: whoever writes much must look at this too.
+/// Waits until the process or its channel is gone. A channel write that is waiting for buffer space
+/// is not woken when the connection ends, so large writes must also wait on this.
 pub(crate) async fn gone(mut said: watch::Receiver<Said>) {
     while said.changed().await.is_ok() {}
 }
 
-/// Collects a stream of standard error until it ends.
+/// Captures standard error until the stream ends.
 pub(crate) async fn listen(mut stream: impl AsyncRead + Unpin, said: &watch::Sender<Said>) {
     let mut chunk = vec![0; 4096];
     while let Ok(length @ 1..) = stream.read(&mut chunk).await {

@@ -1,5 +1,5 @@
-//! Listening to a process that is being started: to its first line of ours among what login scripts
-//! print, and to the question for a password, which comes without an end of line.
+//! Reads the output of a starting process, looking for our first line among the output of login
+//! scripts, and for a password prompt, which has no trailing newline.
 
 use std::io;
 use std::pin::pin;
@@ -8,16 +8,16 @@ use tokio::io::AsyncBufReadExt as _;
 
 use super::pipe::Pipe;
 
-/// Most bytes that login scripts may print before the executor speaks.
+/// The maximum number of bytes that login scripts may print before the executor's first line.
 const NOISE_BYTES_MAX: usize = 64 * 1024;
 
-/// What was heard first.
+/// The first significant event in the output.
 pub(super) enum Heard {
     /// A line that begins with `k3sup-rs NONCE`.
     Line(String),
-    /// The question.
+    /// The password prompt.
     Prompt,
-    /// The end.
+    /// The end of the output.
     Nothing,
 }
 
@@ -30,8 +30,9 @@ impl Heard {
     }
 }
 
-/// Listens until a line with the nonce, or the `n`th time of `prompt`, is heard. On a terminal the
-/// question comes over the output, else beside it; what is no line of ours counts as said beside.
+/// Reads until a line with the nonce, or the `n`th occurrence of `prompt`, appears. The prompt
+/// arrives on standard output if there is a terminal, and otherwise on standard error. All other
+/// lines count as diagnostic output.
 pub(super) async fn our_line(
     pipe: &mut Pipe,
     nonce: &str,
@@ -60,7 +61,7 @@ pub(super) async fn our_line(
                 }
             }
         };
-        // Up to the end of a line: what follows may be frames.
+        // Consume only up to the newline, because frames may follow.
         let length = chunk.iter().position(|b| *b == b'\n').map_or(chunk.len(), |at| at + 1);
         let text = String::from_utf8_lossy(chunk.get(..length).unwrap_or_default()).into_owned();
         if length == 0 || length > left {
@@ -72,7 +73,7 @@ pub(super) async fn our_line(
         if !pipe.heard.ends_with('\n') {
             continue;
         }
-        // Something may stand before it on the line, printed without an end: the question, too.
+        // The marker may follow unterminated output on the same line, including the prompt.
         let line = pipe.heard.lines().last().unwrap_or_default();
         let line = prompt.map_or(line.to_owned(), |(prompt, _)| line.replace(prompt, ""));
         if let Some(at) = line.find(&mark) {

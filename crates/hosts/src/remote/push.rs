@@ -1,9 +1,10 @@
-//! Pushing the executor. Two small scripts for a POSIX shell: one looks for the right executor and
-//! becomes it, the other takes it from standard input, verifies it and moves it into place.
+//! Pushes the executor using two small POSIX shell scripts. The first looks for the right executor
+//! and execs it. The second reads the executor from standard input, verifies it and moves it into
+//! place.
 //!
-//! The scripts are constant; everything else is an argument of theirs, quoted. They have no line
-//! breaks, single quotes and exclamation marks, so that a login shell of another family (csh, fish)
-//! hands them over unchanged.
+//! The scripts are constant, and all variable data is passed as quoted arguments. They contain no
+//! line breaks, single quotes or exclamation marks, so that non-POSIX login shells (csh, fish) pass
+//! them on unchanged.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,22 +21,25 @@ use crate::remote::escalation::{Start, Way};
 use crate::remote::executor::Executor;
 use crate::remote::pipe::gone;
 
-/// Bytes per write: a few SSH packets.
+/// The size of one write, which is a few SSH packets.
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// A LAN carries so much sooner than a host unpacks it. More is packed, as all hosts share this machine's link.
+/// The largest binary to send uncompressed over a LAN, where sending it is faster than
+/// decompressing it. Larger binaries are compressed, because all hosts share the control node's
+/// link.
 const LAN_RAW_BYTES_MAX: usize = 20 * 1024 * 1024;
 
-/// How long a chunk may be stuck. A link that is dead is noticed by keep-alives before.
+/// The timeout for writing one chunk. Keep-alives detect a dead link sooner.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long the host may take to verify and move what it got.
+/// The time that the host gets to verify the upload and move it into place.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Functions of both scripts. `sum` prints the SHA-256 of its input; openssl first, as that of older
-/// coreutils knows nothing of the processor's own instructions. `mark` prints what a verified `$f`
-/// is known by later (docs/ssh.md, "Which executor is started"): this boot, and what the file system
-/// says of it, which changes with any write to it. Without both it prints nothing.
+/// Shell functions shared by both scripts. `sum` prints the SHA-256 of its input, preferring
+/// openssl because older coreutils do not use the CPU's SHA instructions. `mark` prints the stamp
+/// by which a verified `$f` is recognized later (docs/ssh.md, "Which executor is started"): the
+/// boot ID and the file's metadata, which changes on any write. It prints nothing unless both are
+/// available.
 macro_rules! functions {
     () => {
         "\
@@ -48,10 +52,11 @@ umask 077; "
     };
 }
 
-/// `$1`: hash. `$2`: its beginning, which names the file. `$3`: nonce. The rest: how to start an
-/// executor, with `EXECUTOR` in the place of its path. If user `$4` is logged in already, the words up
-/// to `--` are left out. Any other user but root cannot enter the cache: `share` makes `$f` a copy that
-/// all can start and only its owner can read or change.
+/// The script that finds and execs the executor. `$1` is the hash, `$2` the hash prefix that names
+/// the file, and `$3` the nonce. The remaining arguments are the command that starts the executor,
+/// with `EXECUTOR` standing in for its path. If the login user is already `$4`, the arguments up to
+/// `--` are dropped. Other users except root cannot enter the cache directory, so `share` points
+/// `$f` at a copy that anyone can execute but only its owner can read or modify.
 const PROBE: &str = concat!(
     functions!(),
     "\
@@ -80,8 +85,9 @@ b=; { read -r b < /proc/sys/kernel/random/boot_id; } 2>/dev/null; \
 printf \"k3sup-rs %s push %s %s %s %s\\n\" \"$n\" \"$(uname -m)\" $z \"${l:--}\" \"${b:--}\""
 );
 
-/// `$1`: hash. `$2`: its beginning. `$3`: nonce. `$4`: `gzip` or `raw`. Prints `k3sup-rs NONCE
-/// ready` when it reads, then `… pushed`, or `… failed WHY`. A directory where nothing can be executed is passed over.
+/// The script that receives the executor. `$1` is the hash, `$2` its prefix, `$3` the nonce and
+/// `$4` either `gzip` or `raw`. Prints `k3sup-rs NONCE ready` when it starts reading, followed by
+/// `… pushed` or `… failed WHY`. Directories that do not allow execution are skipped.
 const TAKE: &str = concat!(
     functions!(),
     "\
@@ -106,26 +112,26 @@ chmod 700 \"$t\" && mv -f \"$t\" \"$f\" || { say \"failed write\"; exit 1; }; \
 t=; note; say pushed"
 );
 
-/// `$1`: a file that is known to be the right one.
+/// The script that stamps the file `$1` as verified.
 const NOTE: &str = concat!(functions!(), "f=$1; note");
 
-/// Digits of the hash that name the file.
+/// The number of hash digits in the file name.
 const NAME_DIGITS: usize = 16;
 
-/// A host that needs the executor, in its own words.
+/// The properties that a host reports when it needs the executor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Asked {
     /// `uname -m`.
     machine: String,
     library: Has,
-    /// It can unpack gzip.
+    /// Whether the host can decompress gzip.
     gzip: bool,
-    /// The boot of its kernel.
+    /// The boot ID of the host's kernel.
     boot: String,
 }
 
 impl Asked {
-    /// `push MACHINE gzip|raw LIBRARY BOOT`.
+    /// Parses `push MACHINE gzip|raw LIBRARY BOOT`.
     pub(super) fn parse(answer: &str) -> Option<Self> {
         let words: Vec<&str> = answer.split(' ').collect();
         let ["push", machine, packing, library, boot] = words.as_slice() else { return None };
@@ -135,19 +141,20 @@ impl Asked {
         fine.then_some(Self { machine, library, gzip, boot })
     }
 
-    /// Whether the host is a container on this machine: they share a kernel, and so its boot.
+    /// Returns whether the host is a container on the control node, in which case they share a
+    /// kernel and its boot ID.
     fn is_here(&self) -> bool {
         let own = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         own.is_ok_and(|own| own.trim_end() == self.boot)
     }
 
-    /// What has to run on it.
+    /// Returns the platform that the executor must run on.
     pub(super) fn kind(&self) -> Kind<'_> {
         Kind { machine: &self.machine, library: self.library }
     }
 }
 
-/// The command line that becomes the executor, or says that the host has none.
+/// Returns the command line that execs the executor, or reports that the host lacks it.
 pub(super) fn probe(way: &Way, start: &Start) -> String {
     let user = way.user().unwrap_or_default();
     let sha256 = start.sha256.as_deref().unwrap_or_default();
@@ -157,12 +164,12 @@ pub(super) fn probe(way: &Way, start: &Start) -> String {
     script(PROBE, &words)
 }
 
-/// What of a hash names the file.
+/// Returns the hash prefix that names the file.
 fn beginning(sha256: &str) -> &str {
     sha256.get(..NAME_DIGITS).unwrap_or(sha256)
 }
 
-/// A script and its arguments as one command line for a login shell.
+/// Formats a script and its arguments as one command line for a login shell.
 fn script(text: &str, arguments: &[&str]) -> String {
     let mut line = format!("exec /bin/sh -c '{text}' k3sup-rs");
     for argument in arguments {
@@ -172,20 +179,21 @@ fn script(text: &str, arguments: &[&str]) -> String {
     line
 }
 
-/// One word for any shell. The words are names and hex digits; a quote in one ends up escaped.
+/// Quotes a word for any shell. The words are names and hex digits, but a quote would be escaped.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// Copies the executor into the cache of a `home` on this machine: a lab's first run would spend most of its time
-/// encrypting and hashing it. What cannot be copied is pushed.
+/// Copies the executor into the cache of a `home` on the control node. A lab's first run would
+/// otherwise spend most of its time encrypting and hashing it. If the copy fails, the executor is
+/// pushed as usual.
 pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteError> {
     let cache = home.join(".cache/k3sup-rs");
     let path = cache.join(format!("k3sup-rs-{}", beginning(executor.sha256().await?)));
     if path.exists() || crate::host::files::make_private_directory(&cache).is_err() {
         return Ok(());
     }
-    // What a killed run left. A run that copies just now will push instead.
+    // Remove the leftovers of killed runs. A run that is copying right now falls back to pushing.
     for left in std::fs::read_dir(&cache).into_iter().flatten().flatten() {
         if left.file_name().to_string_lossy().starts_with(".k3sup-rs-copy-") {
             let _ = std::fs::remove_file(left.path());
@@ -197,13 +205,13 @@ pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteE
         let _ = std::fs::remove_file(part);
         return Ok(());
     }
-    // Without the note the host hashes it.
+    // Without the stamp, the host just hashes the file.
     let _ =
         tokio::process::Command::new("/bin/sh").args(["-c", NOTE, "sh"]).arg(path).output().await;
     Ok(())
 }
 
-/// Sends the executor and waits until the host has verified it.
+/// Uploads the executor and waits until the host has verified it.
 pub(super) async fn push(
     shell: &Shell,
     executor: &Executor,
@@ -234,9 +242,9 @@ pub(super) async fn push(
         sent = sending => sent,
         () = ended => Err(std::io::ErrorKind::ConnectionReset.into()),
     };
-    // A process of this machine sees the end only when its pipe is closed.
+    // A local process sees EOF only when its pipe is closed.
     pipe.input = Box::new(tokio::io::sink());
-    // Also when sending failed: the host has said why.
+    // Read the response even if sending failed, because it contains the reason.
     let limit = if sent.is_ok() { FINISH_TIMEOUT } else { Duration::from_secs(5) };
     let heard = timeout(limit, (&mut pipe.output).take(64 * 1024).read_to_end(&mut said)).await;
     let said = String::from_utf8_lossy(&said).into_owned();
@@ -251,13 +259,13 @@ pub(super) async fn push(
     Err(match (answer, sent, heard) {
         (Some(answer), ..) => not_taken(answer, &errors),
         (None, Err(error), _) => lost(&error.to_string(), &errors),
-        (None, Ok(()), Err(_)) => lost("the host does not say that it has it", &errors),
+        (None, Ok(()), Err(_)) => lost("the host did not confirm the upload", &errors),
         (None, Ok(()), Ok(_)) => lost("the connection ended", &errors),
     })
 }
 
-/// Waits until the script reads; what it says instead stays in `said`. OpenSSH copies its whole buffer for each
-/// packet that has to wait in it.
+/// Waits until the script is ready to read, leaving any other output in `said`. Sending earlier is
+/// slow, because OpenSSH copies its whole buffer for each packet that it has to queue.
 async fn until_ready(
     output: &mut (impl tokio::io::AsyncRead + Unpin),
     mark: &str,
@@ -295,7 +303,7 @@ fn lost(reason: &str, errors: &str) -> RemoteError {
     let errors = if errors.is_empty() { String::new() } else { format!(": {errors}") };
     RemoteError::Unreachable {
         message: format!("lost the connection while pushing the executor: {reason}{errors}"),
-        hint: Some("nothing is left half done on the host; run again".to_owned()),
+        hint: Some("no partial state is left on the host; run again".to_owned()),
     }
 }
 
@@ -303,12 +311,12 @@ fn not_taken(answer: &str, errors: &str) -> RemoteError {
     let errors = if errors.is_empty() { String::new() } else { format!(": {errors}") };
     let (reason, hint) = match answer {
         "failed place" => (
-            "neither ~/.cache nor /var/tmp takes files that can be executed",
+            "neither ~/.cache nor /var/tmp can hold executable files",
             "make one of them writable, and not mounted noexec",
         ),
         "failed hash" => (
-            "what arrived is not what was sent",
-            "run again; if it happens again, look at the host's disk and memory",
+            "the received file does not match its checksum",
+            "run again; if the error persists, check the host's disk and memory",
         ),
         _ if errors.contains("No space left") || errors.contains("quota") => {
             ("no space left on the host", "free space (or inodes) for the login user's ~/.cache")
@@ -316,7 +324,7 @@ fn not_taken(answer: &str, errors: &str) -> RemoteError {
         _ if errors.contains("Read-only file system") => {
             ("the file system is read-only", "mount it read-write, then run again")
         }
-        _ => ("the host could not write it", "see what the host says"),
+        _ => ("the host could not write it", "see the host's error output"),
     };
     RemoteError::Executor {
         message: format!("cannot push the executor: {reason}{errors}"),

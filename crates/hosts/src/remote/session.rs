@@ -1,5 +1,5 @@
-//! Frames over a running executor's pipe: one request under way at a time, a limit for each answer,
-//! and a loss that stays a loss.
+//! Exchanges frames with a running executor. One request is in flight at a time, every response has
+//! a timeout, and a lost session stays lost.
 
 use std::time::Duration;
 
@@ -18,16 +18,17 @@ use crate::protocol::{
     Response,
 };
 
-/// What an answer may take beyond the times that its instructions name: transfer, disks.
+/// The time allowed for a response in addition to its instructions' own timeouts, to cover transfer
+/// and disk I/O.
 const ANSWER_TIME: Duration = Duration::from_secs(300);
 
-/// What reading a snapshot of any size takes at most.
+/// The timeout for reading a snapshot of any size.
 const SNAPSHOT_TIME: Duration = Duration::from_secs(1800);
 
-/// What a command takes at most that names no time.
+/// The timeout for commands that do not specify one.
 const COMMAND_TIME: Duration = Duration::from_secs(600);
 
-/// Room in a frame for what surrounds the changes.
+/// The bytes reserved in a frame for the envelope around the changes.
 const FRAME_MARGIN_BYTES: usize = 64;
 
 /// A [`Session`] over a [`Pipe`].
@@ -39,8 +40,8 @@ pub(crate) struct FrameSession {
 }
 
 impl FrameSession {
-    /// A session over a pipe whose far end is an executor that awaits the greeting, or, when
-    /// `greeted`, was sent it already.
+    /// Opens a session with the executor at the other end of `pipe`. Sends the greeting unless
+    /// `greeted` says that it was already sent.
     pub(crate) async fn open(
         name: &str,
         pipe: Pipe,
@@ -58,8 +59,8 @@ impl FrameSession {
         if protocol != PROTOCOL_VERSION {
             return Err(RemoteError::Executor {
                 message: format!(
-                    "the executor on {name} (version {version}) speaks protocol {protocol}, this \
-                     program {PROTOCOL_VERSION}"
+                    "the executor on {name} (version {version}) speaks protocol \
+                         {protocol}, but this program speaks {PROTOCOL_VERSION}"
                 ),
                 hint: Some("use the same version on both sides".to_owned()),
             });
@@ -67,8 +68,9 @@ impl FrameSession {
         Ok(session)
     }
 
-    /// Before a request: the stream is where a message begins. Until the answer is there it counts as
-    /// lost: a caller that stops waiting leaves it in the middle.
+    /// Starts a request, which requires the stream to be at a message boundary. The session counts
+    /// as lost until the response arrives, because a caller that stops waiting leaves the stream in
+    /// the middle of a message.
     fn begin(&mut self) -> Result<(), RemoteError> {
         if let Some(lost) = &self.lost {
             return Err(lost.clone());
@@ -81,8 +83,8 @@ impl FrameSession {
         Ok(())
     }
 
-    /// Sends the parts of a file, some before the first is answered. After one that failed no more are
-    /// sent.
+    /// Sends the parts of a file, several at a time without waiting for responses. Stops sending
+    /// after a part fails.
     async fn parts(&mut self, mut parts: Parts) -> Result<Result<(), HostError>, RemoteError> {
         let (mut under_way, mut result) = (0, Ok(()));
         loop {
@@ -94,7 +96,7 @@ impl FrameSession {
                 }
             };
             while under_way > 0 && (next.is_none() || under_way == PARTS_IN_FLIGHT_MAX) {
-                // What follows a part that failed fails for that reason alone: the first counts.
+                // Parts after a failed one fail only as a consequence, so keep the first error.
                 result = result.and(self.part_answer().await?);
                 under_way -= 1;
             }
@@ -136,7 +138,7 @@ impl FrameSession {
         self.transmit(&framed).await
     }
 
-    /// Sends bytes as they are.
+    /// Writes raw bytes to the executor.
     async fn transmit(&mut self, bytes: &[u8]) -> Result<(), RemoteError> {
         let ended = gone(self.pipe.said.clone());
         let written = timeout(ANSWER_TIME, async {
@@ -148,9 +150,9 @@ impl FrameSession {
             written = written => match written {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "it takes no more data".to_owned(),
+                Err(_) => "the host stopped accepting data".to_owned(),
             },
-            () = ended => "it was cut while data was sent".to_owned(),
+            () = ended => "the connection closed while data was being sent".to_owned(),
         };
         Err(self.lost(&reason).await)
     }
@@ -158,26 +160,28 @@ impl FrameSession {
     async fn receive(&mut self, limit: Duration) -> Result<Response, RemoteError> {
         match timeout(limit, frame::read(&mut self.pipe.output)).await {
             Ok(Ok(Some(response))) => Ok(response),
-            Ok(Ok(None)) => Err(self.lost("the executor ended").await),
+            Ok(Ok(None)) => Err(self.lost("the executor exited").await),
             Ok(Err(error)) => Err(self.lost(&error.to_string()).await),
             Err(_) => {
-                let reason = format!("no answer in {} s", limit.as_secs());
+                let reason = format!("no response within {} s", limit.as_secs());
                 Err(self.lost(&reason).await)
             }
         }
     }
 
-    /// The loss with what the far end last said. It may be on its way still.
+    /// Builds the connection-lost error, including the remote end's last output, which may still be
+    /// in transit.
     async fn lost(&mut self, reason: &str) -> RemoteError {
         let ended = self.pipe.said.wait_for(|said| said.status.is_some());
-        // Nothing more to learn is fine.
+        // It is fine if no exit status arrives.
         let _ = timeout(Duration::from_millis(200), ended).await;
         let said = self.pipe.said.borrow().text();
         let message = match said.as_str() {
             "" => format!("lost the connection to {}: {reason}", self.name),
             said => format!("lost the connection to {}: {reason}: {said}", self.name),
         };
-        let hint = "what was under way may or may not be done; run again, it looks first";
+        let hint = "the operation in progress may or may not have completed; run again, which checks \
+             the host's state first";
         RemoteError::Unreachable { message, hint: Some(hint.to_owned()) }
     }
 
@@ -188,7 +192,7 @@ impl FrameSession {
 
     fn misunderstood(&self) -> RemoteError {
         RemoteError::Executor {
-            message: format!("the executor on {} gives an answer to another question", self.name),
+            message: format!("the executor on {} sent an unexpected response", self.name),
             hint: None,
         }
     }
@@ -230,7 +234,8 @@ impl FrameSession {
         Ok(results)
     }
 
-    /// A file that is too long for a message, in parts; then it takes its place at once.
+    /// Uploads, in parts, a file that is too large for one message, and then moves it into place
+    /// atomically.
     async fn upload(&mut self, upload: Upload) -> Result<Result<Done, HostError>, RemoteError> {
         let parts = match upload.parts().await {
             Ok(parts) => parts,
@@ -247,7 +252,7 @@ impl FrameSession {
         Ok(results.into_iter().collect::<Result<Vec<_>, _>>().map(|_| Done::Ok))
     }
 
-    /// Changes that fit in messages; whether all were made.
+    /// Sends changes that each fit in a message. Returns whether all were applied.
     async fn change_together(
         &mut self,
         changes: Vec<Change>,
@@ -297,12 +302,13 @@ impl Session for FrameSession {
     }
 }
 
-/// The first message to an executor.
+/// Returns the first message sent to an executor.
 pub(crate) fn greeting() -> Request {
     Request::Hello { protocol: PROTOCOL_VERSION }
 }
 
-/// Changes in order, as many together as fit in a frame: nearly always all.
+/// Groups changes, in order, into batches that fit in a frame. There is almost always just one
+/// batch.
 fn batches(changes: Vec<Change>) -> Vec<Vec<Change>> {
     let mut batches: Vec<Vec<Change>> = Vec::new();
     let mut room = 0;
@@ -326,7 +332,8 @@ fn size(change: &Change) -> usize {
     postcard::experimental::serialized_size(change).unwrap_or(usize::MAX)
 }
 
-/// A batch is too long only when it is one change that is too long.
+/// Checks that a batch fits in a frame. It can be too large only if it consists of one oversized
+/// change.
 fn fits(batch: &[Change]) -> Result<(), HostError> {
     match batch {
         [only] if size(only) > HOST_FRAME_BYTES_MAX - FRAME_MARGIN_BYTES => {
@@ -335,7 +342,7 @@ fn fits(batch: &[Change]) -> Result<(), HostError> {
                 _ => "a change",
             };
             let limit = HOST_FRAME_BYTES_MAX >> 20;
-            let message = format!("cannot send {path}: it has more than {limit} MiB");
+            let message = format!("cannot send {path}: it is larger than {limit} MiB");
             Err(HostError::new(HostErrorKind::TooLarge, message))
         }
         _ => Ok(()),
@@ -370,7 +377,7 @@ fn change_time(change: &Change) -> Duration {
             let rounds = targets.len().div_ceil(crate::protocol::POD_PROBES_AT_ONCE);
             Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
         }
-        // The lists of what there is may have to be fetched between two tries.
+        // The package lists may have to be updated between two attempts.
         Change::Packages { .. } => Duration::from_millis(3 * PACKAGES_TIMEOUT_MS),
         _ => Duration::ZERO,
     }

@@ -1,4 +1,5 @@
-//! From a shell on a host to its executor, which is pushed first when the host has not this very one.
+//! Starts the executor through a host's shell, pushing it first unless the host has this exact
+//! binary.
 
 use std::sync::Arc;
 
@@ -10,16 +11,16 @@ use super::ssh::channel::Connection;
 use super::target::{ConnectOptions, ProgressFn};
 use super::{Progress, RemoteError, local, push};
 
-/// What runs command lines on a host.
+/// A means of running command lines on a host.
 pub(super) enum Shell {
-    /// That of a login.
+    /// The login shell of an SSH connection.
     Ssh(Connection),
-    /// One behind these words, which are run on this machine.
+    /// A shell reached through this command prefix, which runs on the control node.
     Program(Vec<String>),
 }
 
 impl Shell {
-    /// Starts a command line; on a terminal, if that is asked for and can be had.
+    /// Starts a command line, on a terminal if one is requested and available.
     pub(super) async fn run(&self, line: &str, terminal: bool) -> Result<Pipe, RemoteError> {
         match self {
             Self::Ssh(connection) => connection.run(line, terminal).await,
@@ -29,7 +30,7 @@ impl Shell {
         }
     }
 
-    /// How far the host is, as far as that is known.
+    /// Returns the network distance to the host, as far as it is known.
     pub(super) fn distance(&self) -> Distance {
         match self {
             Self::Ssh(connection) => connection.distance,
@@ -38,16 +39,17 @@ impl Shell {
     }
 }
 
-/// How far a host is: the nearer, the cheaper are bytes beside processor time.
+/// The network distance to a host. The closer the host, the cheaper bandwidth is relative to CPU
+/// time.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Distance {
-    /// It is this machine.
+    /// The host is the control node itself.
     Here,
     Lan,
     Far,
 }
 
-/// Starts and greets the executor on the host called `name`.
+/// Starts the executor on the host `name` and performs the handshake.
 pub(super) async fn enter(
     name: &str,
     shell: &Shell,
@@ -61,12 +63,12 @@ pub(super) async fn enter(
         Started::Again(_) => return Err(no_terminal(name)),
     };
     let asked = push::Asked::parse(&answer).ok_or_else(|| RemoteError::Executor {
-        message: format!("{name} gives an answer that is not understood: {answer:?}"),
+        message: format!("{name} sent an unexpected response: {answer:?}"),
         hint: None,
     })?;
     let chosen = options.binaries.choose(name, &options.executor, asked.kind()).await?;
     let loaded = chosen.load().await?;
-    // It may have another one than the one that was asked for first.
+    // The host may already have the chosen binary, which differs from the one that was tried first.
     if !Arc::ptr_eq(&chosen, &options.executor)
         && let Started::Session(session) = start(name, shell, &mut way, &loaded.sha256).await?
     {
@@ -80,13 +82,14 @@ pub(super) async fn enter(
         Started::Session(session) => Ok(*session),
         Started::Again(_) => Err(no_terminal(name)),
         Started::Answer(_) => Err(RemoteError::Executor {
-            message: format!("{name} does not keep the executor that was pushed"),
+            message: format!("the executor is missing on {name} right after it was pushed"),
             hint: Some("is its disk full, or does something delete ~/.cache?".to_owned()),
         }),
     }
 }
 
-/// Starts the executor; on a terminal, and remembers that, where it must be.
+/// Starts the executor. If a terminal turns out to be required, retries on one and records that in
+/// `way`.
 async fn start(
     name: &str,
     shell: &Shell,
@@ -105,6 +108,6 @@ async fn start(
 }
 
 fn no_terminal(name: &str) -> RemoteError {
-    let message = format!("{name} wants a terminal even on a terminal");
+    let message = format!("{name} still requires a terminal although one was allocated");
     RemoteError::Become { message, hint: None }
 }

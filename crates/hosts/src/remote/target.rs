@@ -1,5 +1,5 @@
-//! Where a host is and how to log in: what a connection is made from. Plain values, made from an
-//! inventory's variables.
+//! The parameters of a connection: a host's address and login. These are plain values derived from
+//! inventory variables.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,81 +14,81 @@ use crate::lab::LabHost;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::secret::Secret;
 
-/// OpenSSH's port.
+/// The default SSH port.
 pub const SSH_PORT: u16 = 22;
 
-/// A host to reach.
+/// A host to connect to.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Its name in the inventory, for messages.
+    /// The host's name in the inventory, used in messages.
     pub name: String,
-    /// How it is reached.
+    /// The connection method.
     pub connection: Connection,
-    /// Work as another user than the one who logs in. A lab host has no other user: there it is
-    /// ignored.
+    /// The user to become after logging in. It is ignored on a lab host, which has only one user.
     pub escalation: Option<Become>,
 }
 
-/// How a host is reached: `ansible_connection`.
+/// The connection method for a host (`ansible_connection`).
 #[derive(Clone, Debug)]
 pub enum Connection {
     /// Over SSH.
     Ssh(SshTarget),
-    /// It is this machine.
+    /// The host is the control node itself.
     Local,
-    /// A lab host, started when it is not up.
+    /// A lab host, which is started if it is not running.
     Lab(LabHost),
-    /// By a command of this machine that runs what follows it there, as `docker exec NAME` does.
+    /// Through a command prefix on the control node that runs its arguments on the host, such as
+    /// `docker exec NAME`.
     Program(Vec<String>),
 }
 
 /// An SSH server and a login.
 #[derive(Clone, Debug)]
 pub struct SshTarget {
-    /// Host name or address: also the name under which its key is known.
+    /// The host name or address, which is also the name under which the host key is recorded.
     pub address: String,
-    /// Port.
+    /// The SSH port.
     pub port: u16,
-    /// Login name.
+    /// The login name.
     pub user: String,
-    /// Private keys to use; the usual ones of `~/.ssh` when empty.
+    /// The private keys to use. If empty, the default keys in `~/.ssh` are used.
     pub keys: Vec<PathBuf>,
-    /// Certificates of users (`CertificateFile`); those beside the keys when empty.
+    /// The user certificates (`CertificateFile`). If empty, those next to the keys are used.
     pub certificates: Vec<PathBuf>,
-    /// Only use `keys`, whatever else the agent has.
+    /// Whether to use only `keys` and ignore the agent's other keys.
     pub identities_only: bool,
-    /// Which agent is asked.
+    /// The agent to use.
     pub agent: Agent,
-    /// Tried after the keys.
+    /// The password, which is tried after the keys.
     pub password: Option<Secret>,
-    /// What is known of its key; the run's own policy when `None`.
+    /// The host key files and policy, or `None` for the run's default.
     pub host_keys: Option<HostKeys>,
-    /// The name under which its key is known, in place of the address and port.
+    /// The name under which the host key is recorded, instead of the address and port.
     pub host_key_alias: Option<String>,
-    /// For the TCP and SSH handshakes, per address; the run's own when `None`.
+    /// The per-address timeout for the TCP and SSH handshakes, or `None` for the run's default.
     pub connect_timeout: Option<Duration>,
-    /// Which kind of address is used.
+    /// The address family to use.
     pub family: Family,
-    /// The jump host that it is reached through, which may be reached through another.
+    /// The jump host, which may itself be reached through another.
     pub via: Option<Box<SshTarget>>,
 }
 
-/// Which ssh-agent is asked for keys.
+/// The ssh-agent to query for keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Agent {
-    /// The run's.
+    /// The run's default agent.
     #[default]
     Usual,
-    /// None.
+    /// No agent.
     None,
-    /// The one that listens on this socket.
+    /// The agent that listens on this socket.
     At(PathBuf),
 }
 
-/// Which kind of IP addresses is used.
+/// The IP address family to use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Family {
-    /// Either.
+    /// IPv4 or IPv6.
     #[default]
     Any,
     /// IPv4.
@@ -98,7 +98,7 @@ pub enum Family {
 }
 
 impl SshTarget {
-    /// `user` at `address` on the usual port with the usual keys.
+    /// Creates a target for `user` at `address`, with the default port and keys.
     pub fn new(address: impl Into<String>, user: impl Into<String>) -> Self {
         Self {
             address: address.into(),
@@ -118,53 +118,54 @@ impl SshTarget {
     }
 }
 
-/// `become`: work as another user.
+/// The settings for working as another user (`become`).
 #[derive(Clone, Debug)]
 pub struct Become {
-    /// Which user.
+    /// The user to become.
     pub user: String,
-    /// The password that is asked for. Without it none may be.
+    /// The password to send when prompted. Without one, the program must not prompt.
     pub password: Option<Secret>,
-    /// By which program.
+    /// The program to use.
     pub method: Method,
 }
 
 impl Become {
-    /// `user` by sudo without a password.
+    /// Becomes `user` through sudo, without a password.
     pub fn new(user: impl Into<String>) -> Self {
         Self { user: user.into(), password: None, method: Method::Sudo }
     }
 }
 
-/// The program that makes one user another.
+/// The program used for privilege escalation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Method {
     /// sudo(8).
     #[default]
     Sudo,
-    /// doas(1), as OpenBSD and Alpine have it.
+    /// doas(1), as found on OpenBSD and Alpine.
     Doas,
 }
 
-/// What holds for all connections of a run.
+/// The settings shared by all connections of a run.
 #[derive(Clone, Debug)]
 pub struct ConnectOptions {
-    /// Which host keys are right, and what becomes of new ones.
+    /// The trusted host keys and the policy for new ones.
     pub host_keys: HostKeys,
-    /// Private keys, each read and asked for once for all hosts.
+    /// The private keys, each read and decrypted once for all hosts.
     pub keys: Arc<KeyRing>,
-    /// What is pushed.
+    /// The executor binary to push.
     pub executor: Arc<Executor>,
-    /// What is pushed to hosts on which that does not run.
+    /// The alternative binaries for hosts on which `executor` cannot run.
     pub binaries: Arc<Binaries>,
-    /// For the TCP and SSH handshakes together, per address.
+    /// The per-address timeout for the TCP and SSH handshakes together.
     pub connect_timeout: Duration,
-    /// Jump hosts that are connected to, each once for all hosts.
+    /// The jump host connections, each shared by all hosts behind it.
     pub hops: Arc<Hops>,
 }
 
 impl ConnectOptions {
-    /// The present user's `~/.ssh` and agent, new hosts' keys are learned, this very binary is pushed.
+    /// Returns options that use the current user's `~/.ssh` and agent, record the keys of new hosts
+    /// and push the running binary.
     pub fn new() -> Self {
         let ssh = ssh_dir();
         let known = ssh.join("known_hosts");
@@ -185,7 +186,7 @@ impl ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Encrypted keys are opened with what `ask` gives.
+    /// Sets the callback that provides passphrases for encrypted keys.
     pub(crate) fn with_passphrases(mut self, ask: Option<Arc<AskPassphrase>>) -> Self {
         if let Some(ask) = ask {
             let ring = KeyRing::new(ssh_dir()).with_agent(agent_socket());
@@ -201,39 +202,39 @@ impl Default for ConnectOptions {
     }
 }
 
-/// Where the running agent listens (`ssh-agent(1)`).
+/// Returns the socket of the running agent (`ssh-agent(1)`).
 fn agent_socket() -> Option<PathBuf> {
     std::env::var_os("SSH_AUTH_SOCK").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// `~/.ssh`; without a home directory a place where nothing is.
+/// Returns `~/.ssh`, or a nonexistent path if there is no home directory.
 fn ssh_dir() -> PathBuf {
     etcetera::home_dir()
         .map_or_else(|_| PathBuf::from("/nonexistent/.ssh"), |home| home.join(".ssh"))
 }
 
-/// What a connection tells on its way.
+/// A progress event reported while connecting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Being connected to.
+    /// The connection is being established.
     Connecting,
-    /// The executor is being pushed: bytes of it sent so far, and in all.
+    /// The executor is being pushed.
     Pushing {
-        /// Sent.
+        /// The number of bytes sent so far.
         sent: u64,
-        /// In all.
+        /// The total number of bytes.
         total: u64,
     },
-    /// The host was not known before; its key is recorded now.
+    /// The host was unknown, and its key has been recorded.
     Learned {
-        /// Its fingerprint.
+        /// The key's fingerprint.
         fingerprint: String,
     },
-    /// Something a person should know, for example that host keys are not checked.
+    /// A warning for the user, for example that host keys are not checked.
     Warning(String),
-    /// The executor answers.
+    /// The executor is responding.
     Ready,
 }
 
-/// Who is told of [`Progress`].
+/// A callback that receives [`Progress`] events.
 pub type ProgressFn<'a> = &'a (dyn Fn(Progress) + Send + Sync);

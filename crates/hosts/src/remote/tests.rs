@@ -1,5 +1,5 @@
-//! `connection: local` and the start of an executor, with stand-ins for executor and sudo that are
-//! shell scripts.
+//! Tests of `connection: local` and executor startup, with shell scripts standing in for the
+//! executor and sudo.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ async fn a_program_that_is_no_executor_is_explained() {
     let silent = script(&dir.path().join("silent"), "exit 3");
     let error = local(&silent, None).await.unwrap_err();
     assert!(
-        matches!(&error, RemoteError::Executor { message, .. } if message.contains("ended at once"))
+        matches!(&error, RemoteError::Executor { message, .. } if message.contains("exited immediately"))
     );
     let noisy = script(&dir.path().join("noisy"), "echo hello; printf '\\033[31mred' >&2; exit 1");
     let error = local(&noisy, None).await.unwrap_err();
@@ -48,7 +48,8 @@ fn asking() -> Way {
     Way::of(Some(&Become { password, ..Become::new("root") })).unwrap()
 }
 
-/// What sudo's stand-in is started with: its own arguments up to `--`, then a program.
+/// Starts a stand-in for sudo, which consumes its own arguments up to `--` and then runs the
+/// program.
 fn sudo(dir: &Path, before: &str) -> Pipe {
     let way = asking();
     let start = Start { nonce: "abc".to_owned(), sha256: None };

@@ -1,5 +1,5 @@
-//! Files of this machine that are too long for a message: read piece by piece while they are sent,
-//! so that no file is ever held in memory.
+//! Uploads files from the control node that are too large for one message. Each part is read as it
+//! is sent, so the whole file is never held in memory.
 
 use std::fs::File;
 use std::io;
@@ -12,15 +12,15 @@ use crate::host::files::PART_ENDING;
 use crate::limits::PART_BYTES_MAX;
 use crate::protocol::{Change, FileContent, HostError, Request};
 
-/// Changes that are sent together, or one that is sent in parts.
+/// A group of changes that are sent together, or a single change that is sent in parts.
 pub(super) enum Run {
-    /// Each fits in a message.
+    /// Changes that each fit in a message.
     Together(Vec<Change>),
-    /// It does not.
+    /// A change that does not fit in a message.
     Upload(Upload),
 }
 
-/// `changes` in order, with the long ones by themselves.
+/// Splits `changes` into groups, preserving their order and giving each large upload its own group.
 pub(super) fn runs(changes: Vec<Change>) -> Vec<Run> {
     let mut runs = Vec::new();
     for change in changes {
@@ -35,14 +35,14 @@ pub(super) fn runs(changes: Vec<Change>) -> Vec<Run> {
     runs
 }
 
-/// A long file on its way.
+/// A large file to upload.
 pub(super) struct Upload {
-    /// The file here.
+    /// The source path on the control node.
     from: String,
     size: u64,
-    /// Where it grows there.
+    /// The path of the partial file on the host.
     grows: String,
-    /// What gives it its place.
+    /// The change that moves the file into place.
     last: Change,
 }
 
@@ -59,7 +59,7 @@ impl Upload {
         Err(Box::new(change))
     }
 
-    /// The file's parts in order.
+    /// Returns the file's parts in order.
     pub(super) async fn parts(&self) -> Result<Parts, HostError> {
         let from = self.from.clone();
         let opened = tokio::task::spawn_blocking(move || File::open(from)).await;
@@ -72,26 +72,26 @@ impl Upload {
         Ok(parts)
     }
 
-    /// What follows the last part: the file takes its place if its hash is right, and the grown one
-    /// goes.
+    /// Returns the changes that follow the last part: move the file into place if its hash matches,
+    /// then remove the partial file.
     pub(super) fn finish(self) -> Vec<Change> {
         vec![self.last, Change::Remove { path: self.grows }]
     }
 }
 
-/// A part on its way: the message, and the bytes that follow it.
+/// One part of an upload: the request, and the raw bytes that follow it.
 pub(super) struct Part {
     pub(super) request: Request,
     pub(super) bytes: Vec<u8>,
 }
 
-/// The parts of a file. One is read while the one before is sent.
+/// The parts of a file. Each part is read while the previous one is sent.
 pub(super) struct Parts {
     file: Arc<File>,
     from: String,
     grows: String,
     size: u64,
-    /// Where the part that is read ahead begins.
+    /// The offset of the part that is being read ahead.
     offset: u64,
     ahead: Option<JoinHandle<io::Result<Vec<u8>>>>,
 }
@@ -106,7 +106,7 @@ impl Parts {
         }));
     }
 
-    /// The next part; `None` after the last one. An empty file has one part.
+    /// Returns the next part, or `None` after the last one. An empty file has one part.
     pub(super) async fn next(&mut self) -> Result<Option<Part>, HostError> {
         let Some(ahead) = self.ahead.take() else { return Ok(None) };
         let read = ahead.await.unwrap_or_else(|error| Err(io::Error::other(error)));

@@ -1,7 +1,9 @@
-//! OpenSSH's patterns (`ssh_config(5)`, PATTERNS), as `known_hosts` and `ssh_config` have them. Pure.
+//! Matches OpenSSH patterns (`ssh_config(5)`, PATTERNS), as used in `known_hosts` and `ssh_config`.
+//! Performs no I/O.
 
-/// Whether `text` is what `pattern` means: `*` is any text, `?` any one character. Iterative, so
-/// that a line of asterisks costs no more than its length times the text's.
+/// Returns whether `text` matches `pattern`, where `*` matches any text and `?` any one character.
+/// The algorithm is iterative, so even a pattern full of asterisks costs at most the product of
+/// both lengths.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let text: Vec<char> = text.chars().collect();
@@ -27,8 +29,8 @@ pub(super) fn matches(pattern: &str, text: &str) -> bool {
     pattern.iter().skip(p).all(|c| *c == '*')
 }
 
-/// Whether `text` is meant by a list of patterns. One with `!` in front that matches takes the
-/// whole list away.
+/// Returns whether `text` matches a list of patterns. If a pattern prefixed with `!` matches, the
+/// whole list does not match.
 pub(super) fn list_matches<'a>(patterns: impl IntoIterator<Item = &'a str>, text: &str) -> bool {
     let mut matched = false;
     for pattern in patterns {

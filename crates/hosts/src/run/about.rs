@@ -1,4 +1,4 @@
-//! What a template is told about itself.
+//! The variables that describe a template to itself.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -10,8 +10,8 @@ use serde_json::{Value as Json, json};
 use crate::playbook::Layer;
 use crate::template::Var;
 
-/// Ansible's `template_…` of the file at `path`, which goes to `dest`; and `ansible_managed`, where
-/// `ansible.cfg` has words for it.
+/// Returns Ansible's `template_…` variables for the template at `path` that is written to `dest`,
+/// plus `ansible_managed` if `ansible.cfg` defines it.
 pub(super) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) -> Layer {
     let date = |time: SystemTime| DateTime::<Local>::from(time).format("%F %T%.6f").to_string();
     let file = path.metadata().ok();
@@ -29,7 +29,8 @@ pub(super) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) 
     about.into_iter().chain(managed.map(|var| ("ansible_managed".to_owned(), var))).collect()
 }
 
-/// `words` with the file's date in the places that `strftime` knows, and variables in those of `{file}` and its kin.
+/// Expands the `strftime` codes in `words` with the file's date, and replaces `{file}`, `{host}`
+/// and `{uid}` with template variables.
 fn filled(words: &str, changed: SystemTime) -> String {
     let mut text = String::new();
     if DateTime::<Local>::from(changed).format(words).write_to(&mut text).is_err() {
@@ -42,7 +43,7 @@ fn filled(words: &str, changed: SystemTime) -> String {
         .replace("{uid}", "{{ template_uid }}")
 }
 
-/// The name of a user of this machine, or else the number.
+/// Returns the name of a user on the control node, falling back to the UID.
 fn user(id: u32) -> String {
     let (id, all) = (id.to_string(), std::fs::read_to_string("/etc/passwd").unwrap_or_default());
     let line = all.lines().find(|line| line.split(':').nth(2) == Some(&id));

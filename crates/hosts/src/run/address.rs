@@ -1,7 +1,7 @@
-//! Where nodes are: addresses, ports and paths, from what the inventory and a host's facts say.
+//! Derives a node's addresses, ports and paths from the inventory and the host's facts.
 //!
-//! Pure. Shared by runs and by commands that only look, so that both ask the same node. It knows
-//! nothing of what the nodes answer.
+//! This module performs no I/O and does not interpret responses. It is shared by runs and read-only
+//! commands, so that both query the same node.
 
 use serde_json::{Value as Json, json};
 
@@ -13,7 +13,7 @@ use crate::limits::{
 use crate::protocol::{Facts, Read};
 use crate::template::{Engine, Vars};
 
-/// Where a host's node is, and how it is asked.
+/// The location of a host's node and the means of querying it.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// Paths and names of the node.
@@ -22,16 +22,16 @@ pub struct Place {
     pub(crate) node_ip: String,
     /// Address and port of the supervisor, or of an agent's health endpoint.
     pub supervisor: String,
-    /// Port on which others reach a server's supervisor.
+    /// The port on which other nodes reach a server's supervisor.
     pub(crate) port: u16,
     /// Addresses and ports that the node listens on.
     pub(crate) listens: Vec<(String, u16)>,
-    /// The node is K3s's: how it is asked.
+    /// The details for querying the node, if it is a K3s node.
     pub k3s: Option<K3sNode>,
 }
 
 impl Place {
-    /// The place of the node of the host `name`, from what the inventory says and the facts say.
+    /// Locates the node on the host `name`, using inventory variables and facts.
     pub fn of(
         engine: &Engine,
         name: &str,
@@ -47,7 +47,7 @@ impl Place {
         let port = server_port(engine, vars);
         let url = server_url(&node_ip, port);
         let supervisor = match role {
-            // An agent's health endpoint is on loopback, which a lab host has an own address of.
+            // An agent's health endpoint is on loopback, where a lab host has its own address.
             Role::Agent if facts.lab_root.is_none() => format!("127.0.0.1:{AGENT_HEALTH_PORT}"),
             Role::Agent => format!("{}:{AGENT_HEALTH_PORT}", bracketed(&node_ip)),
             Role::Server | Role::LoadBalancer => url.trim_start_matches("https://").to_owned(),
@@ -77,18 +77,18 @@ impl Place {
         }
     }
 
-    /// What is looked at to know the node's state.
+    /// Returns the reads that observe the node's state.
     pub(crate) fn reads(&self) -> [Read; 2] {
         [self.disk_read(), self.cluster_read()]
     }
 
-    /// What tells which data its disk has.
+    /// Returns the read that reports which data is on the node's disk.
     pub fn disk_read(&self) -> Read {
         let data_dir = self.layout.data_dir.clone();
         if self.k3s.is_some() { Read::K3sDisk { data_dir } } else { Read::Disk { data_dir } }
     }
 
-    /// What waits until its node is ready.
+    /// Returns the read that waits until the node is ready.
     pub fn ready_read(&self, timeout_ms: u64) -> Read {
         match &self.k3s {
             Some(node) => Read::K3sReady { node: node.clone(), timeout_ms },
@@ -100,13 +100,13 @@ impl Place {
         }
     }
 
-    /// What is looked at to know how far the server's log goes.
+    /// Returns the read that reports the last position of the server's log.
     pub fn log_end_read(&self) -> Read {
         let data_dir = self.layout.data_dir.clone();
         if self.k3s.is_some() { Read::K3sLogEnd { data_dir } } else { Read::LogEnd { data_dir } }
     }
 
-    /// What is looked at to know the cluster as this node sees it.
+    /// Returns the read that reports the cluster as this node sees it.
     pub fn cluster_read(&self) -> Read {
         if let Some(node) = &self.k3s {
             return Read::K3sCluster { node: node.clone() };
@@ -118,8 +118,8 @@ impl Place {
     }
 }
 
-/// What a new node is called: as its host in the inventory, or, where that is only an address, as the
-/// host calls itself.
+/// Returns the name for a new node: its inventory name or, if that is only an IP address, the
+/// host's own name.
 fn name_of_new(name: &str, facts: &Facts) -> String {
     let own = facts.k3s.iter().find(|installed| installed.is_own);
     match own {
@@ -131,9 +131,10 @@ fn name_of_new(name: &str, facts: &Facts) -> String {
     }
 }
 
-/// A text or number that the inventory says of a host, if it is not empty.
+/// Evaluates `expression` against a host's variables. Returns the result if it is a non-empty
+/// string or a number.
 pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
-    // Most hosts have no such variable, and there may be many hosts.
+    // Fast path: most hosts do not define the variable, and there may be many hosts.
     let is_name = expression.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
     if is_name && vars.get(expression).is_none() {
         return None;
@@ -146,7 +147,7 @@ pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
     }
 }
 
-/// What a server of K3s's does, by `server_role` and by its settings.
+/// Returns the components that a K3s server runs, according to `server_role` and its settings.
 pub fn duties(engine: &Engine, vars: &Vars) -> Duties {
     let said = engine.evaluate(&json!("{{ config | default({}) }}"), vars);
     let config = said.ok().and_then(|said| said.value.as_object().cloned()).unwrap_or_default();
@@ -156,18 +157,19 @@ pub fn duties(engine: &Engine, vars: &Vars) -> Duties {
     flags::duties(&config.into_iter().chain(own).collect())
 }
 
-/// The variable `server_role`, or what a server is without it.
+/// Returns the variable `server_role`, which defaults to `all`.
 pub(crate) fn said_role(engine: &Engine, vars: &Vars) -> String {
     said(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
 }
 
-/// The virtual address of load balancers, without its prefix length.
+/// Returns the load balancers' virtual IP address, without its prefix length.
 pub fn said_vip(engine: &Engine, vars: &Vars) -> Option<String> {
     let vip = said(engine, vars, "loadbalancer_vip")?;
     Some(vip.split('/').next().unwrap_or_default().to_owned())
 }
 
-/// Where a K3s node listens, beside the node's own address for the kubelet; a lab's node has none.
+/// Returns the addresses and ports that a K3s node listens on, including the kubelet's. A lab agent
+/// has none.
 fn k3s_listens(
     engine: &Engine,
     vars: &Vars,
@@ -191,7 +193,8 @@ fn k3s_listens(
     if is_lab && role == Role::Agent { Vec::new() } else { listens }
 }
 
-/// What a node listens on: as [`crate::node::config`] and the templates of its configuration say.
+/// Returns the addresses and ports that a built-in node listens on, matching
+/// [`crate::node::config`] and the configuration templates.
 fn listens(
     engine: &Engine,
     vars: &Vars,
@@ -234,18 +237,18 @@ fn bracketed(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
 
-/// Port of a server's supervisor.
+/// Returns the port of a server's supervisor.
 pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
     let port = said(engine, vars, "(config | default({}))['https-listen-port']");
     port.and_then(|port| port.parse().ok()).unwrap_or(SUPERVISOR_PORT)
 }
 
-/// URL of a supervisor.
+/// Returns the URL of a supervisor.
 pub fn server_url(address: &str, port: u16) -> String {
     format!("https://{}:{port}", bracketed(address))
 }
 
-/// Where the inventory says that a host is, for the other hosts.
+/// Returns the address at which other hosts reach this host, according to the inventory.
 pub fn said_address(engine: &Engine, name: &str, vars: &Vars) -> String {
     let address = said(engine, vars, "node_ip").or_else(|| said(engine, vars, "ansible_host"));
     address.unwrap_or_else(|| name.to_owned())

@@ -1,4 +1,4 @@
-//! What a play begins with: its hosts and its variables.
+//! Sets up a play: selects its hosts and builds its variables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::playbook::{Layer, Play, Playbook, Text, layer, read_vars};
 use crate::template::{ErrorKind, OMIT, Var, Vars};
 use crate::yaml::report;
 
-/// The control machine, where the inventory has no host of this name.
+/// The name of the implicit control node host, used if the inventory has no host with this name.
 pub(super) const LOCALHOST: &str = "localhost";
 
-/// What the control machine is called, too.
+/// All names that refer to the control node.
 pub(super) const LOCAL: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
 
-/// The hosts of `pattern`. In a playbook of one's own a group that is not there has no hosts, and
-/// `localhost` is there always.
+/// Returns the hosts that match `pattern`. In a user-defined playbook, an unknown group is empty
+/// and `localhost` always exists.
 pub(super) fn select<'a>(
     fleet: &'a Fleet,
     pattern: &str,
@@ -40,7 +40,7 @@ pub(super) fn select<'a>(
 }
 
 impl Run<'_> {
-    /// Names of the hosts of `play`, those outside `--limit` left out.
+    /// Returns the names of the hosts of `play`, restricted by `--limit`.
     pub(super) fn hosts_of(&self, play: &Play) -> Result<Vec<String>, Failure> {
         let bad =
             |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", play.hosts.mark));
@@ -70,7 +70,7 @@ impl Run<'_> {
         Ok(names.into_iter().filter(inside).map(str::to_owned).collect())
     }
 
-    /// Variables of a play on the hosts at `places`.
+    /// Builds a play's variables for the hosts at the indices `places`.
     pub(super) fn play_vars(&self, play: &Play, places: &[usize]) -> Result<PlayVars, Failure> {
         let roles: Vec<&str> = play.roles.iter().map(|role| role.name.as_str()).collect();
         let mut names = Layer::from([
@@ -109,7 +109,7 @@ impl Run<'_> {
         Ok(vars)
     }
 
-    /// The variables of the first of `files` that is there.
+    /// Loads the variables from the first of `files` that exists.
     fn vars_file(
         &self,
         play: &Play,
@@ -123,9 +123,9 @@ impl Run<'_> {
             let name = match self.context.engine.render(&file.text, vars) {
                 Ok(rendered) if rendered.text == OMIT => continue,
                 Ok(rendered) => rendered.text,
-                // As with Ansible: what depends on facts that are not there is left out.
+                // As in Ansible, skip a file whose name depends on missing facts.
                 Err(error) if error.kind == ErrorKind::Undefined => {
-                    self.context.warn(format!("{}: left out: {error}", file.mark));
+                    self.context.warn(format!("{}: skipped: {error}", file.mark));
                     continue;
                 }
                 Err(error) => return Err(bad(error.to_string())),
@@ -143,7 +143,7 @@ impl Run<'_> {
         missing.map_or(Ok(None), Err)
     }
 
-    /// Each host is first reached as its first play says.
+    /// Sets each host's initial connection settings from the first play that targets it.
     pub(super) fn note_logins(&mut self, playbook: &Playbook) {
         if !self.context.library.is_ones_own() {
             return;
@@ -158,7 +158,7 @@ impl Run<'_> {
         }
     }
 
-    /// Whether `play`, of a playbook of one's own, begins by gathering facts.
+    /// Returns whether `play` belongs to a user-defined playbook and starts by gathering facts.
     pub(super) fn gathers(&self, play: &Play, vars: &PlayVars) -> bool {
         let vars = self.vars_of_play(vars);
         let wanted = keywords::said(&self.context.engine, play.gather_facts.as_ref(), true, &vars);
@@ -167,8 +167,8 @@ impl Run<'_> {
         self.context.library.is_ones_own() && is_tagged && wanted.unwrap_or(true)
     }
 
-    /// Looks at the hosts of a play of one's own: at all if it gathers facts, else at those that were not
-    /// reached when the run began.
+    /// Observes the hosts of a user-defined play: all of them if it gathers facts, otherwise only
+    /// those that were not reached at the start of the run.
     pub(super) async fn look_at(&mut self, play: &Play, places: &[usize]) -> Result<(), Failure> {
         let vars = self.play_vars(play, &[])?;
         self.log_in_for_play(play, &vars, places);
@@ -185,7 +185,7 @@ impl Run<'_> {
                     host.read_notes(context).await;
                 }
                 if gathers {
-                    // What is wrong with the user is said at the first task.
+                    // An invalid user is reported at the first task.
                     let user = login::user(&context.engine, &host.fleet, &play.inherited, &vars);
                     host.gather(context, user.unwrap_or_default().as_deref()).await?;
                 }

@@ -1,8 +1,8 @@
-//! Playbooks and templates that are compiled in.
+//! The built-in playbooks and templates, embedded at compile time.
 
 macro_rules! built_in {
     ($($path:literal),* $(,)?) => {
-        /// Files that are compiled in.
+        /// The path and content of each built-in file.
         pub(super) static BUILT_IN: &[(&str, &str)] = &[
             $(($path, include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/", $path)))),*
         ];

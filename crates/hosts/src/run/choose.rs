@@ -1,4 +1,4 @@
-//! Which tasks a run takes, and which hosts at a time.
+//! Selects which tasks run, and how many hosts each `serial` wave has.
 
 use serde_json::Value as Json;
 
@@ -8,7 +8,7 @@ use crate::playbook::program::TaskStep;
 use crate::playbook::{Setting, WaveSize};
 
 impl Run<'_> {
-    /// Whether `step` or its template speaks of the variable `word`.
+    /// Returns whether `step` or its template mentions the variable `word`.
     pub(super) fn mentions(&self, step: &TaskStep, word: &str) -> bool {
         let speaks = |text: &str| text.contains(word);
         let task = &step.task;
@@ -25,18 +25,19 @@ impl Run<'_> {
             || step.inherited.when.iter().chain(delegate).any(|text| speaks(&text.text))
     }
 
-    /// Whether `--tags` and `--skip-tags` want this task.
+    /// Returns whether `--tags` and `--skip-tags` select this task.
     pub(super) fn is_tagged(&self, step: &TaskStep) -> bool {
         self.context.options.is_wanted(&step.inherited.tags)
     }
 
-    /// Whether `step` comes before the task of `--start-at-task`. Once that is reached, none does.
+    /// Returns whether `step` precedes the `--start-at-task` task. Always returns `false` once that
+    /// task has been reached.
     pub(super) fn is_before_start(&mut self, step: &TaskStep) -> bool {
         self.start_at.take_if(|start| is_named(step, start));
         self.start_at.is_some()
     }
 
-    /// How many hosts each wave of a play on `count` hosts has.
+    /// Returns the size of each wave for a play on `count` hosts.
     pub(super) fn wave_sizes(&self, playing: &Playing<'_>, count: usize) -> Vec<usize> {
         let asked = |setting: &Setting<WaveSize>| match setting {
             Setting::Is(size) => Some(*size),
@@ -46,7 +47,7 @@ impl Run<'_> {
                 value.ok().and_then(|evaluated| WaveSize::read(&evaluated.value))
             }
         };
-        // What is no size, such as 0, is all that are left.
+        // An invalid size, such as 0, means all remaining hosts.
         let sizes: Vec<Option<WaveSize>> = playing.play.serial.iter().map(asked).collect();
         let mut sizes = sizes.into_iter();
         let mut size = None;
@@ -61,7 +62,7 @@ impl Run<'_> {
                     clippy::cast_possible_truncation,
                     clippy::cast_sign_loss,
                     clippy::cast_precision_loss,
-                    reason = "a part of the number of hosts, from 0 to that number"
+                    reason = "the result is between 0 and the number of hosts"
                 )]
                 Some(WaveSize::Percent(percent)) => (count as f64 * percent / 100.0) as usize,
             };
@@ -74,7 +75,7 @@ impl Run<'_> {
 }
 
 impl Options {
-    /// Whether `--tags` and `--skip-tags` want what has these tags.
+    /// Returns whether `--tags` and `--skip-tags` select an item with these tags.
     pub(super) fn is_wanted(&self, tags: &[String]) -> bool {
         let has = |word: &str| tags.iter().any(|tag| tag == word);
         let named = |wanted: &[String]| {
@@ -99,7 +100,8 @@ impl Options {
     }
 }
 
-/// Whether `name`, which may have wildcards, is that of `step`, with its role's or without.
+/// Returns whether `name`, which may contain wildcards, matches the name of `step` with or without
+/// its role prefix.
 pub(super) fn is_named(step: &TaskStep, name: &str) -> bool {
     let own = &step.task.name;
     let fits =

@@ -1,5 +1,5 @@
-//! What the servers' disks and nodes say, and what follows for each host: the variables `layout`,
-//! `node_ip`, `bootstrap`, `peers`, `node` and `cluster`.
+//! Tracks the cluster state observed on the servers' disks and nodes, and derives each host's
+//! `layout`, `node_ip`, `bootstrap`, `peers`, `node` and `cluster` variables from it.
 
 use std::collections::BTreeMap;
 
@@ -18,18 +18,19 @@ use crate::protocol::Observed;
 use crate::secret::Secret;
 use crate::template::{Engine, Var};
 
-/// Names that are not known before the hosts were looked at.
+/// The variables that are unknown until the hosts have been observed.
 pub(super) const LATER: &[&str] =
     &["bootstrap", "cluster", "cluster_token", "doors", "node", "peers"];
 
-/// What agents join with: a token of their own in the form of the cluster's, or the cluster's.
+/// The template for the agents' join token: the agent token in the format of the cluster token, or
+/// else the cluster token itself.
 const AGENT_TOKEN: &str = "{{ cluster_token if agent_token is not defined else \
     cluster_token | regex_replace('server:.*$', 'node:') ~ agent_token if '::' in cluster_token else agent_token }}";
 
-/// Names that are not known before a host's facts are.
+/// The variables that are unknown until a host's facts have been gathered.
 pub(super) const AFTER_FACTS: &[&str] = &["ansible_facts", "layout", "lab_root"];
 
-/// Whether `name` can stand in a certificate: an address, or a name of the DNS (RFC 1123).
+/// Returns whether `name` is valid in a certificate: an IP address or a DNS name (RFC 1123).
 fn may_be_certified(name: &str) -> bool {
     let label = |label: &str| {
         !label.is_empty()
@@ -40,36 +41,36 @@ fn may_be_certified(name: &str) -> bool {
     name.parse::<std::net::IpAddr>().is_ok() || name.split('.').all(label)
 }
 
-/// What is known of the cluster.
+/// The observed state of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterState {
     pub(super) places: BTreeMap<String, Place>,
-    /// Decided once, from what was there when the run began.
+    /// The bootstrap plan, decided once from the state at the start of the run.
     pub(super) plan: Option<BootstrapPlan>,
-    /// Which hosts' nodes were ready when the run began.
+    /// Whether each host's node was ready at the start of the run.
     ready: BTreeMap<String, bool>,
-    /// Addresses and supervisors' ports of servers by the inventory.
+    /// Each server's address and supervisor port according to the inventory.
     said: BTreeMap<String, (String, u16)>,
-    /// What servers of K3s's do that do not do everything.
+    /// The components of those K3s servers that do not run all of them.
     duties: BTreeMap<String, Duties>,
-    /// Names and addresses of the load balancers by the inventory, in its order. Their facts do
-    /// not count: a run that leaves them out must configure the servers alike.
+    /// The load balancers' names and addresses, in inventory order. Their facts are ignored, so
+    /// that a run that excludes them configures the servers identically.
     balancers: Vec<(String, String)>,
-    /// By host: what it calls the cluster's entry.
+    /// The address through which each host reaches the cluster.
     entries: BTreeMap<String, String>,
     ca_hash: Option<String>,
     name: String,
     secret: Secret,
-    /// The servers' data is in a datastore outside of them.
+    /// Whether the servers use an external datastore.
     pub(super) external: bool,
-    /// K3s's settings that must be equal on all servers and are not, in words.
+    /// Descriptions of K3s settings that must be equal on all servers but differ.
     pub(super) differences: Vec<String>,
-    /// Variables that only some hosts have: about K3s, and about firewalls.
+    /// Additional K3s and firewall variables that only some hosts have.
     pub(super) more_vars: BTreeMap<String, BTreeMap<String, Var>>,
 }
 
 impl ClusterState {
-    /// `token` is the bare secret or the full form.
+    /// Creates the initial state. `token` is either the bare secret or the full token.
     pub(super) fn new(name: &str, token: &Secret) -> Result<Self, TokenError> {
         if token.is_empty() {
             return Ok(Self { name: name.to_owned(), ..Self::default() });
@@ -83,17 +84,17 @@ impl ClusterState {
         })
     }
 
-    /// The secrets that must not be shown.
+    /// Returns the token's secret, which must be masked in output.
     pub(super) fn secret(&self) -> &Secret {
         &self.secret
     }
 
-    /// Whether the full token is known.
+    /// Returns whether the CA hash, and therefore the full token, is known.
     pub(super) fn has_ca(&self) -> bool {
         self.ca_hash.is_some()
     }
 
-    /// Notes where the nodes of `fleet` are: by the inventory, and by the facts of `hosts`.
+    /// Records the locations of the nodes of `fleet`, from the inventory and the facts of `hosts`.
     pub(super) fn place(&mut self, engine: &Engine, fleet: &Fleet, hosts: &[HostRun]) {
         self.say(engine, &fleet.hosts);
         if fleet.distribution == Distribution::K3s {
@@ -110,7 +111,7 @@ impl ClusterState {
         }
     }
 
-    /// Takes in what the hosts' worlds say of the CA.
+    /// Takes the CA hash from the hosts' observed state, unless it is already known.
     pub(super) fn learn_ca(&mut self, hosts: &[HostRun]) {
         if self.ca_hash.is_some() {
             return;
@@ -122,19 +123,19 @@ impl ClusterState {
         });
     }
 
-    /// What the node of `host` is called: a K3s that somebody else installed may have another name
-    /// than its host in the inventory.
+    /// Returns the node name of `host`. For a K3s node installed by another tool, it may differ
+    /// from the inventory name.
     pub(super) fn node_name<'a>(&'a self, host: &'a str) -> &'a str {
         let node = self.places.get(host).and_then(|place| place.k3s.as_ref());
         node.map_or(host, |node| node.name.as_str())
     }
 
-    /// Whether the node of `host` was ready when the run began.
+    /// Returns whether the node of `host` was ready at the start of the run.
     pub(super) fn is_ready(&self, host: &str) -> bool {
         self.ready.get(host).copied().unwrap_or(false)
     }
 
-    /// Decides what each server must do, from what was observed.
+    /// Decides each server's bootstrap action from the observed state.
     pub(super) fn decide(&mut self, hosts: &[HostRun]) -> Result<(), Vec<SafetyFinding>> {
         for host in hosts {
             let view = self.observe(host).and_then(|seen| seen.view);
@@ -179,12 +180,12 @@ impl ClusterState {
         })
     }
 
-    /// What the server called `name` does.
+    /// Returns the components that the server `name` runs.
     fn duties(&self, name: &str) -> Duties {
         self.duties.get(name).copied().unwrap_or_default()
     }
 
-    /// The cluster as the node of `host` was last seen to see it.
+    /// Returns the most recently observed cluster view of the node on `host`.
     pub(super) fn view<'a>(&self, host: &'a HostRun) -> Option<&'a ClusterView> {
         match host.world.peek(&self.places.get(host.name())?.cluster_read()) {
             Some(Observed::Cluster(view)) => view.as_deref(),
@@ -192,7 +193,8 @@ impl ClusterState {
         }
     }
 
-    /// Variables of `host` that come from all this; unknown ones are marked so.
+    /// Returns the cluster-derived variables of `host`. Those that are not yet known are marked as
+    /// unknown.
     pub(super) fn vars(&self, host: &str, servers: &[String]) -> BTreeMap<String, Var> {
         let mut vars = BTreeMap::new();
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
@@ -204,7 +206,7 @@ impl ClusterState {
         }
         let more = self.more_vars.get(host);
         let peers = || servers.iter().filter(|name| name.as_str() != host);
-        // Who joins is let in by a member of the store alone: those come first.
+        // Only a store member can admit a joining server, so list members first.
         let members = peers().filter(|name| self.duties(name).store);
         let peers = members.chain(peers().filter(|name| !self.duties(name).store));
         let peers: Vec<String> = peers.filter_map(|name| self.url(name)).collect();
@@ -248,26 +250,27 @@ impl ClusterState {
         vars
     }
 
-    /// Servers that were ready when the run began. Those with an API come first: `kubectl` asks them.
+    /// Returns the servers that were ready at the start of the run. Those that run an API server
+    /// come first, because `kubectl` uses them.
     fn doors(&self, servers: &[String]) -> Vec<String> {
         let ready = servers.iter().filter(|name| self.is_ready(name));
         let (api, others): (Vec<_>, Vec<_>) = ready.partition(|name| self.duties(name).api);
         api.into_iter().chain(others).cloned().collect()
     }
 
-    /// URL of a server's supervisor: where its facts say it is, or else where the inventory does,
-    /// so that a server that is away for a while does not change the others' configuration.
+    /// Returns the URL of a server's supervisor from its facts, falling back to the inventory, so
+    /// that a temporarily offline server does not change the other servers' configuration.
     fn url(&self, server: &str) -> Option<String> {
         self.address(server).map(|(address, port)| server_url(address, port))
     }
 
-    /// A server's address and its supervisor's port, likewise.
+    /// Returns a server's address and supervisor port, from its facts or else the inventory.
     fn address(&self, server: &str) -> Option<(&str, u16)> {
         let place = self.places.get(server).map(|place| (place.node_ip.as_str(), place.port));
         place.or_else(|| self.said.get(server).map(|(address, port)| (address.as_str(), *port)))
     }
 
-    /// Notes where the inventory says that servers and load balancers are.
+    /// Records the addresses of servers and load balancers from the inventory.
     fn say(&mut self, engine: &Engine, hosts: &[FleetHost]) {
         for host in hosts {
             let address = || said_address(engine, &host.name, &host.vars);
@@ -291,12 +294,12 @@ impl ClusterState {
         }
     }
 
-    /// All names and addresses by which a client may come through a load balancer.
+    /// Returns all names and addresses that a client may use to connect through a load balancer.
     fn entry_names(&self, host: &str) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         let balancers = self.balancers.iter().flat_map(|(name, address)| [name, address]);
         for name in self.entries.get(host).into_iter().chain(balancers) {
-            // An inventory's name of a load balancer need not be one of the DNS.
+            // A load balancer's inventory name is not necessarily a valid DNS name.
             if !names.contains(name) && may_be_certified(name) {
                 names.push(name.clone());
             }
@@ -304,7 +307,7 @@ impl ClusterState {
         names
     }
 
-    /// The token in the form that proves most.
+    /// Returns the token in its fullest available form.
     fn token(&self) -> Secret {
         let user = "server".to_owned();
         Token { ca_hash: self.ca_hash.clone(), user, password: self.secret.clone() }.text()
@@ -313,7 +316,7 @@ impl ClusterState {
     fn bootstrap(&self, name: &str) -> Json {
         let steps = self.plan.as_ref().map(|plan| plan.steps.as_slice()).unwrap_or_default();
         let url = |server: &str| self.url(server);
-        // With an external datastore every server is as good as any other.
+        // With an external datastore, all servers are equivalent.
         let lives = |step: &&bootstrap::Step| match step.action {
             Action::None | Action::Start | Action::Init | Action::Migrate => true,
             Action::Join => self.external,
@@ -327,11 +330,12 @@ impl ClusterState {
                 "via": step.via,
                 "server_url": step.via.as_deref().and_then(url),
                 "remove": step.remove,
-                // Who founds the cluster has nobody to ask.
+                // The server that creates the cluster has no other server to query.
                 "api": step.via.as_ref().and(asked).map(|step| step.server.as_str()),
             });
         }
-        // An agent registers through a server that is there when its turn comes: all of them are by then.
+        // An agent registers through a server that is up by the agent's turn, which by then is all
+        // of them.
         let is_there = |step: &&bootstrap::Step| step.action != Action::Absent;
         let asked = asked.or_else(|| steps.iter().filter(has_api).find(is_there));
         let via = asked.or_else(|| steps.iter().find(lives));

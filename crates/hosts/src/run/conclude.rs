@@ -1,4 +1,5 @@
-//! What a task's end means for its host: results, facts, notifications, failures, the report.
+//! Records the outcome of a task for its host: registered results, facts, handler notifications,
+//! failures and the report.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -12,20 +13,21 @@ use crate::plan::{is_restricted_variable, keywords};
 use crate::playbook::program::{Caught, Program, TaskStep};
 use crate::template::Var;
 
-/// Modules whose facts are variables and nothing else.
+/// The modules whose facts become plain variables only.
 const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];
 
 /// Modules whose results add hosts and groups to the inventory.
 const CHANGE_INVENTORY: [&str; 2] = ["add_host", "group_by"];
 
-/// An item that ended.
+/// A finished loop item and its outcome.
 struct Ended {
     item: Item,
     outcome: Outcome,
 }
 
 impl Run<'_> {
-    /// Takes in how the `jobs` of the host at `owner` ended, for all `hosts` that it worked for.
+    /// Records the outcome of the `jobs` of the host at index `owner`, for all `hosts` on whose
+    /// behalf it ran.
     pub(super) fn conclude(
         &mut self,
         program: &Program,
@@ -97,7 +99,7 @@ impl Run<'_> {
         }
     }
 
-    /// A host that cannot be reached, where that does not matter.
+    /// Records an unreachable host for a task with `ignore_unreachable`.
     fn unreached(&mut self, step: &TaskStep, name: &str, owner: usize, why: &str) {
         let Some(host) = self.hosts.get_mut(owner) else { return };
         host.recap.ok += 1;
@@ -117,7 +119,8 @@ impl Run<'_> {
         });
     }
 
-    /// Facts of a task at the host at `place`, or at the hosts that it was delegated to.
+    /// Stores a task's facts on the host at index `place`, or on the hosts to which the task was
+    /// delegated.
     fn learn(&mut self, step: &TaskStep, place: usize, ended: &[Ended]) {
         let delegates = step.inherited.delegate_facts.as_ref();
         for Ended { item, outcome } in ended {
@@ -151,7 +154,7 @@ impl Run<'_> {
         }
     }
 
-    /// The hosts at `places` failed at `step`.
+    /// Records that the hosts at the indices `places` failed at `step`.
     pub(super) fn fail(
         &mut self,
         program: &Program,
@@ -164,7 +167,7 @@ impl Run<'_> {
             host.failed_now = true;
             match host.flow.fail(program, step) {
                 Caught::Rescued => {
-                    // Of a task that one host ran for all only that one counts.
+                    // If one host ran the task for all, only that host's failure was counted.
                     host.recap.rescued += host.recap.failed.min(1);
                     host.recap.failed = host.recap.failed.saturating_sub(1);
                     let own = &step.task.name;
@@ -188,8 +191,8 @@ impl Run<'_> {
         }
     }
 
-    /// Where one failure is one for all, or too many hosts have failed, the others of `wave` do not go
-    /// on behind `step`; a `rescue` around it takes care of them, too.
+    /// Stops the other hosts of `wave` after `step` if any error is fatal or too many hosts have
+    /// failed. An enclosing `rescue` then handles those hosts too.
     pub(super) fn stop_others(
         &mut self,
         playing: &Playing<'_>,
@@ -197,7 +200,7 @@ impl Run<'_> {
         step: &TaskStep,
         wave: &[usize],
     ) {
-        // The product's own verbs let the others end what a rescue mends on one.
+        // In built-in playbooks, the other hosts continue if a rescue handles the failure on one.
         let own = self.context.library.is_ones_own();
         let failed = |host: &HostRun| host.failed_now && (own || host.flow.is_dead());
         if !wave.iter().any(|place| self.hosts.get(*place).is_some_and(failed)) {
@@ -285,19 +288,19 @@ fn end(mut item: Item) -> Ended {
     let nothing = Stage::Ended(Box::default());
     let outcome = match std::mem::replace(&mut item.stage, nothing) {
         Stage::Ended(outcome) => *outcome,
-        _ => Outcome::failed("it was not run"),
+        _ => Outcome::failed("the task was not run"),
     };
     Ended { item, outcome }
 }
 
-/// How a task as a whole ended, from its items.
+/// Returns a task's overall status from the statuses of its items.
 fn total(ended: &[Ended]) -> Status {
     let any = |status: Status| ended.iter().any(|ended| ended.outcome.status == status);
     let order = [Status::Failed, Status::Changed, Status::Unknown, Status::Ok];
     order.into_iter().find(|status| any(*status)).unwrap_or(Status::Skipped)
 }
 
-/// The value for `register`.
+/// Returns the value for `register`.
 fn combined(ended: &[Ended], is_loop: bool, total: Status) -> Map<String, Json> {
     let one = |Ended { item, outcome }: &Ended| {
         let mut map = outcome.result.clone();
@@ -313,7 +316,7 @@ fn combined(ended: &[Ended], is_loop: bool, total: Status) -> Map<String, Json> 
         map.extend(item.turn.said.clone());
         map
     };
-    // A loop whose list could not be made has no items.
+    // A loop whose list could not be evaluated has no items.
     if let [only] = ended
         && (!is_loop || only.item.label.is_none())
     {

@@ -1,4 +1,4 @@
-//! What all hosts of a run share while work goes on at several of them at once.
+//! The state that all hosts of a run share while they are processed concurrently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -20,7 +20,7 @@ use crate::template::Engine;
 
 /// Opens sessions on hosts.
 pub trait Connector: Send + Sync {
-    /// A session on `host`, as the user `become_user` if there is one, else as the login user.
+    /// Opens a session on `host`, as `become_user` if given, otherwise as the login user.
     fn connect<'a>(
         &'a self,
         host: &'a FleetHost,
@@ -28,61 +28,61 @@ pub trait Connector: Send + Sync {
     ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>>;
 }
 
-/// How a run goes about it.
+/// The options of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Change nothing.
+    /// Whether to run in check mode, which changes nothing.
     pub check: bool,
-    /// Show how files differ.
+    /// Whether to show diffs of changed files.
     pub diff: bool,
-    /// How many hosts at once; 0 means all.
+    /// The number of hosts to process concurrently. 0 means all.
     pub forks: usize,
-    /// Only tasks with one of these tags, and those tagged `always`; all when there is none.
+    /// Run only tasks with one of these tags, plus those tagged `always`. If empty, run all tasks.
     pub tags: Vec<String>,
-    /// No tasks with one of these tags.
+    /// Skip tasks with any of these tags.
     pub skip_tags: Vec<String>,
-    /// How much is told.
+    /// The verbosity level.
     pub verbosity: u8,
-    /// Take the lock although another holds it.
+    /// Whether to take the lock even if another run holds it.
     pub break_lock: bool,
-    /// Change things without the operators' lock: several such runs may go on at once.
+    /// Whether to make changes without the operation lock, which allows several such runs at once.
     pub unlocked: bool,
-    /// Skip the check that a quorum is left: what is asked for ends the cluster.
+    /// Whether to skip the quorum check, because the operation destroys the cluster.
     pub ends_cluster: bool,
-    /// Go on although hosts are fenced: this run is a part of what the fence belongs to, or ends the
-    /// cluster.
+    /// Whether to proceed on fenced hosts, because this run is part of the operation that set the
+    /// fence or destroys the cluster.
     pub past_fence: bool,
-    /// Only these hosts.
+    /// The pattern that limits the run's hosts.
     pub limit: Option<String>,
-    /// Do not look at the hosts where a node will be started for what would stop it.
+    /// Whether to skip the preflight checks on hosts where a node will be started.
     pub skip_preflight: bool,
-    /// Go on although a check refuses, where it can be forced.
+    /// Whether to proceed despite failed checks that can be overridden.
     pub force: bool,
-    /// What plays do that do not say otherwise.
+    /// The default settings for plays.
     pub plays: PlayDefaults,
 }
 
-/// What plays do that do not say otherwise, by the command line or `ansible.cfg`.
+/// The default settings for plays, from the command line or `ansible.cfg`.
 #[derive(Clone, Debug, Default)]
 pub struct PlayDefaults {
-    /// Tasks run as another user.
+    /// Whether tasks run as another user.
     pub becomes: bool,
-    /// As which; root when nobody says.
+    /// The user to become, which defaults to root.
     pub become_user: Option<String>,
-    /// Handlers run on hosts that failed, too.
+    /// Whether handlers also run on failed hosts.
     pub force_handlers: bool,
-    /// How hosts are reached whose variables do not say.
+    /// The connection type for hosts whose variables do not specify one.
     pub connection: Option<String>,
-    /// Tasks before the first of this name are passed over.
+    /// Skip all tasks before the first one with this name.
     pub start_at: Option<String>,
-    /// The `ansible.cfg` that was read.
+    /// The path of the `ansible.cfg` that was read.
     pub config_file: Option<String>,
-    /// What `ansible_managed` is made of.
+    /// The format string for `ansible_managed`.
     pub managed: Option<String>,
 }
 
 impl PlayDefaults {
-    /// Says it to the plays of `playbook`.
+    /// Applies these defaults to the plays of `playbook`.
     pub(super) fn complete(&self, playbook: &mut Playbook) {
         for play in &mut playbook.plays {
             play.force_handlers |= self.force_handlers;
@@ -101,7 +101,7 @@ impl PlayDefaults {
     }
 }
 
-/// Shared by all hosts.
+/// The state shared by all hosts of a run.
 pub(super) struct Context<'a> {
     pub(super) options: Options,
     pub(super) engine: Engine,
@@ -109,16 +109,16 @@ pub(super) struct Context<'a> {
     pub(super) connector: &'a dyn Connector,
     pub(super) masker: Masker,
     pub(super) interrupted: Arc<AtomicBool>,
-    /// The run's own name.
+    /// The run's unique ID.
     pub(super) id: String,
-    /// How many tasks were started in the background.
+    /// The number of background tasks started so far.
     pub(super) jobs: AtomicU32,
-    /// What it does, for the lock.
+    /// The purpose of the run, which is recorded in the lock.
     pub(super) purpose: String,
     pub(super) sinks: Mutex<Sinks<'a>>,
 }
 
-/// Where events go.
+/// The destinations of events.
 pub(super) struct Sinks<'a> {
     pub(super) report: &'a mut dyn EventSink,
     pub(super) journal: Option<Journal>,
@@ -127,19 +127,19 @@ pub(super) struct Sinks<'a> {
 impl Context<'_> {
     pub(super) fn emit(&self, event: &Event) {
         let mut sinks = self.sinks.lock();
-        // First the journal: what a person has seen is on disk.
+        // Write the journal first, so that anything the user has seen is on disk.
         if let Some(journal) = &mut sinks.journal {
             journal.event(event);
         }
         sinks.report.event(event);
     }
 
-    /// Asks the person who watches the run.
+    /// Prompts the user.
     pub(super) fn ask(&self, question: &str, echo: bool) -> Option<String> {
         self.sinks.lock().report.ask(&self.masker.text(question), echo)
     }
 
-    /// Writes how the run came out at the end of its journal.
+    /// Appends the run's outcome to its journal.
     pub(super) fn end(&self, result: &Result<RunSummary, Failure>) {
         let ending = match result {
             Ok(summary) => Ending::of(summary),
@@ -174,7 +174,7 @@ impl Context<'_> {
         self.emit(&Event::Result(Box::new(result)));
     }
 
-    /// A name for a task in the background.
+    /// Returns a new ID for a background task.
     pub(super) fn next_job(&self) -> String {
         format!("{}.{}", self.id, self.jobs.fetch_add(1, Ordering::Relaxed))
     }
@@ -183,12 +183,12 @@ impl Context<'_> {
         self.interrupted.load(Ordering::Relaxed)
     }
 
-    /// Does `work`, each piece of which is on another host, as much at once as is allowed.
+    /// Runs `work`, which has one future per host, with as much concurrency as the options allow.
     pub(super) async fn all<F: Future>(&self, work: impl Iterator<Item = F>) -> Vec<F::Output> {
         futures::stream::iter(work).buffer_unordered(self.at_once(1).min(4096)).collect().await
     }
 
-    /// How many hosts are worked on at once; `least` must be possible.
+    /// Returns the number of hosts to process concurrently, which is at least `least`.
     pub(super) fn at_once(&self, least: usize) -> usize {
         match self.options.forks {
             0 => usize::MAX,

@@ -1,176 +1,179 @@
-//! What a run tells while it goes on: the one stream that reports, journals and tests read.
+//! The events that a run emits. Reports, journals and tests all consume this one stream.
 //!
-//! Plain values, without a secret in them: whoever makes one masks first. Serialised as they are
-//! for `--output json`, one per line.
+//! Events are plain values and contain no secrets, because their producer masks them first.
+//! `--output json` serializes them unchanged, one per line.
 
 use serde::{Deserialize, Serialize};
 
-/// The message of a result that a playbook hides.
+/// The message that replaces a result hidden by `no_log`.
 pub const HIDDEN: &str = "the output is hidden: no_log is set";
 
-/// Something that happened in a run.
+/// An event in a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// The run begins.
+    /// The run has started.
     Run {
-        /// Its own name, unique.
+        /// The run's unique ID.
         id: String,
-        /// The playbook, and where it comes from: `site.yml (built in)`.
+        /// The playbook and its origin, for example `site.yml (built in)`.
         playbook: String,
-        /// Nothing will be changed.
+        /// Whether the run is in check mode.
         check: bool,
     },
-    /// A file on disk is used in the place of a built-in one, a safety check warns, and the like.
+    /// A warning, for example from a safety check or because a file on disk overrides a built-in
+    /// one.
     Warning {
-        /// What a person should know.
+        /// The warning text.
         message: String,
     },
-    /// A host is being connected to, or is ready.
+    /// The state of the connection to a host has changed.
     Connect {
         /// The host.
         host: String,
-        /// What happens now: `connecting`, `pushing the executor`, `connected`.
+        /// The current stage: `connecting`, `pushing the executor` or `connected`.
         stage: String,
     },
-    /// Bytes of the executor that have reached a host.
+    /// Progress in uploading the executor to a host.
     Upload {
         /// The host.
         host: String,
-        /// So far.
+        /// The number of bytes sent so far.
         done_bytes: u64,
-        /// In all.
+        /// The total number of bytes.
         total_bytes: u64,
     },
-    /// A play begins.
+    /// A play has started.
     Play {
-        /// Its name.
+        /// The play's name.
         name: String,
-        /// Its hosts.
+        /// The play's hosts.
         hosts: Vec<String>,
     },
-    /// A task begins; results of its hosts follow.
+    /// A task has started. The results for its hosts follow.
     Task {
-        /// Its name.
+        /// The task's name.
         name: String,
-        /// It is a handler.
+        /// Whether the task is a handler.
         handler: bool,
     },
-    /// What became of a task on a host.
+    /// The result of a task on a host.
     Result(Box<TaskResult>),
-    /// `until` is not true yet.
+    /// A task's `until` condition is not yet true.
     Retry {
         /// The host.
         host: String,
         /// The task.
         task: String,
-        /// How many tries are left.
+        /// The number of attempts left.
         left: u32,
     },
-    /// What a safety check has to say.
+    /// A finding from a safety check.
     Safety {
-        /// Name of the rule.
+        /// The name of the rule.
         rule: String,
-        /// What is unsafe and why.
+        /// A description of the risk and its cause.
         message: String,
-        /// The run stops because of it.
+        /// Whether the finding stops the run.
         refuses: bool,
     },
-    /// What is left undone after an interruption or a failure.
+    /// The work that remains after an interruption or failure.
     Undone {
-        /// Host and task, in order.
+        /// The remaining steps in order, each naming a host and a task.
         steps: Vec<String>,
     },
-    /// The end: a line per host.
+    /// The final recap, with one entry per host.
     Recap {
-        /// The hosts, in the inventory's order.
+        /// The hosts, in inventory order.
         hosts: Vec<HostRecap>,
-        /// How long it took, in milliseconds.
+        /// The duration of the run, in milliseconds.
         elapsed_ms: u64,
     },
 }
 
-/// What became of a task on a host.
+/// The result of a task on a host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskResult {
     /// The host.
     pub host: String,
     /// The task's name.
     pub task: String,
-    /// The loop's item, as its label says.
+    /// The label of the loop item.
     pub item: Option<String>,
-    /// How it ended.
+    /// The task's status.
     pub status: Status,
-    /// One line for a person: why it failed, was skipped, or what it says.
+    /// A one-line message for the user: the reason for a failure or skip, or the task's own
+    /// message.
     pub message: Option<String>,
-    /// What to do about a failure.
+    /// A suggested fix for a failure.
     pub hint: Option<String>,
-    /// Which facts differed, for a change.
+    /// The differences that caused a change.
     pub reasons: Vec<String>,
-    /// A unified diff, secrets masked.
+    /// A unified diff with secrets masked.
     pub diff: Option<String>,
-    /// The failure does not count (`ignore_errors`).
+    /// Whether the failure is ignored (`ignore_errors`).
     pub ignored: bool,
 }
 
-/// How a task ended on a host.
+/// The status of a task on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
-    /// All was as it should be.
+    /// The host was already in the desired state.
     #[default]
     Ok,
-    /// Something was changed (in check mode: would be).
+    /// The task made a change, or would have in check mode.
     Changed,
-    /// Its condition did not hold.
+    /// The task's condition was false.
     Skipped,
-    /// It failed.
+    /// The task failed.
     Failed,
     /// The host cannot be reached.
     Unreachable,
-    /// In check mode: known only after earlier changes are made.
+    /// In check mode, the result depends on earlier changes that were not applied.
     Unknown,
 }
 
-/// A host's counts at the end, as Ansible counts them.
+/// A host's final task counts, computed as in Ansible.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRecap {
     /// The host.
     pub host: String,
-    /// Tasks that ended well, with and without a change.
+    /// The number of successful tasks, with or without a change.
     pub ok: u32,
-    /// Tasks that changed something.
+    /// The number of tasks that made a change.
     pub changed: u32,
-    /// Whether it could not be reached: 0 or 1.
+    /// 1 if the host was unreachable, otherwise 0.
     pub unreachable: u32,
-    /// Tasks that failed.
+    /// The number of failed tasks.
     pub failed: u32,
-    /// Tasks that were skipped.
+    /// The number of skipped tasks.
     pub skipped: u32,
-    /// Failures that a `rescue` took care of.
+    /// The number of failures handled by a `rescue`.
     pub rescued: u32,
-    /// Failures that were ignored.
+    /// The number of ignored failures.
     pub ignored: u32,
-    /// Round trips to the host, its connection's handshakes not counted.
+    /// The number of round trips to the host, excluding the connection's handshakes.
     pub round_trips: u64,
 }
 
-/// Where events go.
+/// A consumer of events.
 pub trait EventSink: Send {
-    /// Takes one event. Must not block for long.
+    /// Handles one event. Must not block for long.
     fn event(&mut self, event: &Event);
 
     /// Announces that the run was refused or interrupted, so the recap that follows is incomplete.
     fn aborted(&mut self) {}
 
-    /// Asks the person who watches, who sees what they type with `echo`; nothing when nobody does.
+    /// Prompts the user, showing the typed input if `echo` is set. Returns `None` if there is no
+    /// user to prompt.
     fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
         let _ = (question, echo);
         None
     }
 }
 
-/// Keeps them, for tests and for journals.
+/// Collects events, for tests and journals.
 impl EventSink for Vec<Event> {
     fn event(&mut self, event: &Event) {
         self.push(event.clone());

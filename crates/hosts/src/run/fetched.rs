@@ -1,4 +1,5 @@
-//! Files of hosts that the control machine gets: read part by part, and put in place when they are whole.
+//! Fetches files from hosts to the control node. A file is read in parts and moved into place once
+//! it is complete.
 
 use std::fs;
 use std::io::Write as _;
@@ -16,11 +17,11 @@ use crate::playbook::Place;
 use crate::protocol::{Observed, Read};
 use crate::remote::RemoteError;
 
-/// Longest part that is read at once, in bytes.
+/// The maximum size of one read, in bytes.
 const PART_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Brings `file` here. What the task's result says of it, or why not. Links below `mirror_root` are not
-/// followed.
+/// Copies `file` to the control node and returns the task's result fields, or the reason for the
+/// failure. Links below `mirror_root` are not followed.
 pub(super) async fn fetch(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -70,22 +71,22 @@ pub(super) async fn fetch(
         match host.look(context, user, read).await? {
             Ok(Observed::File(Some(part))) if part.is_empty() => break,
             Ok(Observed::File(Some(part))) => bytes.extend_from_slice(&part),
-            Ok(_) => return Ok(Err(format!("{} is gone", file.from))),
+            Ok(_) => return Ok(Err(format!("{} no longer exists", file.from))),
             Err(error) => return Ok(Err(error.message)),
         }
     }
     if !is_same(&bytes) {
-        return Ok(Err(format!("{} changed while it was read", file.from)));
+        return Ok(Err(format!("{} changed while it was being read", file.from)));
     }
-    // Another host may have written into the same directory meanwhile.
+    // Another host may have written to the same directory in the meantime.
     let kept = clear().and_then(|()| keep(&to, &bytes)).and_then(|()| set_mode(&to, file.mode));
     Ok(kept.map(|_| said(true, &bytes)).map_err(failed))
 }
 
-/// Makes sure that writing `path` follows no link below `root`. A link on the way is an error. A link at
-/// `path` itself is removed, as rsync does, unless a link belongs there.
+/// Ensures that writing `path` follows no link below `root`. A link in a parent directory is an
+/// error. A link at `path` itself is removed, as rsync does, unless a link belongs there.
 fn clear_links(root: &Path, path: &Path, is_link: bool) -> std::io::Result<()> {
-    // Without `.` and a slash at the end, which would make a link count as its target.
+    // Drop `.` components and a trailing slash, which would make a link resolve to its target.
     let path: PathBuf = path.components().collect();
     let is_below = |path: &&Path| path.starts_with(root) && *path != root;
     if let Some(link) = path.ancestors().skip(1).take_while(is_below).find(|it| it.is_symlink()) {
@@ -97,7 +98,7 @@ fn clear_links(root: &Path, path: &Path, is_link: bool) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Sees to it that `path` has the permission bits `mode`; whether that was a change.
+/// Ensures that `path` has the permission bits `mode`. Returns whether they changed.
 fn set_mode(path: &Path, mode: Option<u32>) -> std::io::Result<bool> {
     let Some(mode) = mode else { return Ok(false) };
     if fs::metadata(path)?.permissions().mode() & 0o7777 == mode {
@@ -122,11 +123,11 @@ fn link(path: &Path, target: &str) -> std::io::Result<bool> {
     std::os::unix::fs::symlink(target, path).map(|()| true)
 }
 
-/// Writes a file as a whole, with the directories on the way.
+/// Writes a file atomically, creating its parent directories.
 fn keep(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let directory = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
     fs::create_dir_all(&directory)?;
-    // The umask takes away what others shall not do.
+    // The umask restricts these permissions.
     let open = fs::Permissions::from_mode(0o666);
     let mut file = tempfile::Builder::new().permissions(open).tempfile_in(&directory)?;
     file.write_all(bytes)?;

@@ -1,4 +1,4 @@
-//! The hosts of a run: what the engine needs of an inventory.
+//! The hosts of a run, reduced to what the engine needs from an inventory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,55 +8,56 @@ use crate::inventory::{PatternError, select_among};
 use crate::secret::Secret;
 use crate::template::{Outside, Var, Vars};
 
-/// Hosts, groups and what is provisioned on them.
+/// The hosts and groups of a run, and the distribution to provision on them.
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
-    /// The hosts, in the inventory's order.
+    /// The hosts, in inventory order.
     pub hosts: Vec<FleetHost>,
-    /// Groups with all their hosts.
+    /// Each group with all of its hosts.
     pub groups: BTreeMap<String, Vec<String>>,
     /// The inventory's directory.
     pub directory: String,
-    /// Variables of the command line, above all others.
+    /// The variables from the command line, which override all others.
     pub extra: Arc<BTreeMap<String, Var>>,
-    /// What is provisioned.
+    /// The distribution to provision.
     pub distribution: Distribution,
     /// The cluster's name.
     pub cluster_name: String,
-    /// The cluster's token, the bare secret or its full form.
+    /// The cluster's token, either the bare secret or the full form.
     pub token: Secret,
-    /// The machine that templates may ask, also for hosts that the inventory does not have.
+    /// The control node access for templates, which also serves hosts that are not in the
+    /// inventory.
     pub outside: Option<Arc<dyn Outside>>,
 }
 
 /// One host.
 #[derive(Clone, Debug)]
 pub struct FleetHost {
-    /// Its name, which is its node's name.
+    /// The host's name, which is also its node's name.
     pub name: String,
-    /// What it is for.
+    /// The host's role in the cluster.
     pub role: Option<Role>,
-    /// Its groups.
+    /// The host's groups.
     pub groups: BTreeSet<String>,
-    /// Its variables.
+    /// The host's variables.
     pub vars: Vars,
-    /// `ansible_become`: says whether tasks run as another user, whatever the play says.
+    /// `ansible_become`: whether tasks run as another user, overriding the play's setting.
     pub become_: Option<bool>,
     /// `ansible_become_user`.
     pub become_user: String,
-    /// Connection variables that the playbook gives it at present, above the inventory's.
+    /// The connection variables that the playbook currently sets, which override the inventory's.
     pub login: BTreeMap<String, Var>,
-    /// Its executor is the whole program, which can be installed there.
+    /// Whether the host's executor must be the full program, so that it can be installed there.
     pub needs_program: bool,
 }
 
 impl FleetHost {
-    /// The variables that say how it is reached at present.
+    /// Returns the variables that currently determine how the host is reached.
     pub(super) fn way(&self) -> Vars {
         self.vars.clone().with(self.login.clone())
     }
 
-    /// A host of which nothing but its name is known.
+    /// Creates a host that has only a name.
     pub fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -72,13 +73,14 @@ impl FleetHost {
 }
 
 impl Fleet {
-    /// The hosts of `pattern`; see [`crate::inventory::select`]. The product's own groups
-    /// are there even when the inventory has none of their hosts.
+    /// Returns the hosts that match `pattern` (see [`crate::inventory::select`]). The built-in role
+    /// groups always exist, even if the inventory has no hosts in them.
     pub fn select(&self, pattern: &str) -> Result<Vec<String>, PatternError> {
         Ok(self.select_among(pattern, false)?.into_iter().map(str::to_owned).collect())
     }
 
-    /// The same without copies. Where `all_may_miss`, whatever is not there has no hosts.
+    /// Like `select`, but borrows the names. If `all_may_miss` is set, any unknown name matches no
+    /// hosts instead of being an error.
     pub(super) fn select_among(
         &self,
         pattern: &str,

@@ -1,7 +1,7 @@
-//! `strategy: free`: each host walks the play at its own pace.
+//! Implements `strategy: free`, in which each host proceeds through the play at its own pace.
 //!
-//! A host that works on a task is taken out of the run, and one with its variables stands in for it. A
-//! step that concerns other hosts is taken in the usual way, when none of them works.
+//! While a host works on a task, it is moved out of the run and replaced by a stand-in with the
+//! same variables. A step that involves other hosts runs in the usual way, once no host is busy.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -21,17 +21,17 @@ use super::task::FOR_ALL;
 use crate::error::Failure;
 use crate::playbook::program::{Program, Step, TaskStep};
 
-/// How far a host is.
+/// A host's progress through the play.
 struct Walk {
     place: usize,
-    /// With what this host included.
+    /// The program, including what this host has included.
     program: Program,
     next: usize,
-    /// Roles that others need and that it ran.
+    /// The role dependencies that this host has already run.
     done: Vec<String>,
 }
 
-/// A host at a task.
+/// A host that is executing a task.
 struct Work {
     walk: Walk,
     host: HostRun,
@@ -51,7 +51,7 @@ impl Work {
 }
 
 impl Run<'_> {
-    /// Walks `program` on each host of `wave`.
+    /// Runs `program` independently on each host of `wave`.
     pub(super) async fn free(
         &mut self,
         playing: &mut Playing<'_>,
@@ -103,7 +103,7 @@ impl Run<'_> {
         }
     }
 
-    /// Whether a module is to run for `step` on the one host of `alone`.
+    /// Returns whether `step` runs a module on the single host in `alone`.
     fn is_work(&self, step: &TaskStep, alone: &[usize]) -> bool {
         let is_module = step.task.later.is_none() && step.task.module.name != "meta";
         let is_run = step.inherited.check_mode.is_none() && self.is_tagged(step);
@@ -130,7 +130,7 @@ impl Run<'_> {
 
     fn end_work(&mut self, work: Work) -> Walk {
         let Work { walk, mut host, step, name, jobs } = work;
-        // It was not told what the others did meanwhile.
+        // The host missed the changes that other hosts made in the meantime.
         host.forget_files();
         if let Some(stand_in) = self.hosts.get_mut(walk.place) {
             *stand_in = host;
@@ -142,7 +142,8 @@ impl Run<'_> {
     }
 }
 
-/// Whether `step`, or a handler that it may run, needs other hosts or must not run beside them.
+/// Returns whether `step`, or a handler that it may run, needs other hosts or must not run
+/// concurrently with them.
 fn concerns_others(playing: &Playing<'_>, step: &Step) -> bool {
     let concerns = |step: &Arc<TaskStep>| {
         let said = &step.inherited;

@@ -1,4 +1,5 @@
-//! One look at everything: all reads of all tasks that can be known, in one request per host.
+//! The initial observation of hosts: every read that can be determined in advance, in one request
+//! per host.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +18,12 @@ use crate::playbook::{Layer, Playbook};
 use crate::protocol::{Observed, Read};
 use crate::remote::RemoteError;
 
-/// Longest fence that is looked at.
+/// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;
 
 impl Run<'_> {
-    /// Connects to all hosts and looks: first what machine it is, then everything that the
-    /// playbook's tasks want to know.
+    /// Connects to all hosts and observes them: first their facts, then everything that the
+    /// playbook's tasks need to read.
     pub(super) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         self.note_logins(playbook);
         let called = self.called(playbook);
@@ -71,8 +72,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Which hosts take part: of a playbook of one's own those of its plays, and servers, whose cluster
-    /// must not be harmed.
+    /// Returns whether each host takes part in the run. For a user-defined playbook, these are the
+    /// hosts of its plays, plus all servers so that the cluster can be protected.
     fn called(&self, playbook: &Playbook) -> Vec<bool> {
         if !self.context.library.is_ones_own() {
             return vec![true; self.hosts.len()];
@@ -84,7 +85,7 @@ impl Run<'_> {
         self.hosts.iter().map(takes_part).collect()
     }
 
-    /// What is read for `step`, as far as its arguments are known.
+    /// Returns the reads for `step`, as far as its arguments are known.
     fn reads_of(
         &self,
         scope: &Scope<'_>,
@@ -113,7 +114,7 @@ impl Run<'_> {
         reads
     }
 
-    /// Takes `reads` of each host, all hosts at once.
+    /// Performs each host's `reads`, on all hosts concurrently.
     pub(super) async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
         let context = &self.context;
         let work = self.hosts.iter_mut().zip(reads).filter(|(host, reads)| {
@@ -127,14 +128,14 @@ impl Run<'_> {
         for (host, result) in context.all(work).await {
             match result {
                 Ok(()) => {}
-                // An earlier play may make the machine, or a task wait for it.
+                // An earlier play may create the machine, or a task may wait for it.
                 Err(error) if host.is_played => host.away = Some(error),
                 Err(error) => lost(context, host, "Gathering facts", &error),
             }
         }
     }
 
-    /// Reads the servers' disks and nodes again where changes made that stale.
+    /// Rereads the servers' disk and node state where changes have made it stale.
     pub(super) async fn refresh_cluster(&mut self) {
         let reads = self
             .hosts
@@ -151,19 +152,19 @@ impl Run<'_> {
     }
 }
 
-/// What is read to know whether a server is fenced.
+/// Returns the read that detects whether a server is fenced.
 fn fence_read(data_dir: &str) -> Read {
     Read::File { path: format!("{data_dir}/{FENCE}"), bytes_max: FENCE_BYTES_MAX }
 }
 
-/// Refuses while a server is fenced: what goes on there is not over, and only its own verb knows what
-/// is left to be done.
+/// Refuses to run while a server is fenced. A fence marks an unfinished operation, and only the
+/// command that set it knows what remains to be done.
 pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     let fence = |host: &HostRun| {
         let place = run.cluster.places.get(host.name())?;
         match host.world.peek(&fence_read(&place.layout.data_dir)) {
             Some(Observed::File(Some(text))) => {
-                // What cannot be read is a fence all the same.
+                // An unparsable fence file still counts as a fence.
                 let fence: Fence = serde_json::from_slice(text).unwrap_or_default();
                 Some((host.name().to_owned(), fence))
             }
@@ -184,7 +185,7 @@ pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     Err(Failure::new(ExitCode::Refused, message).hint(fence.advice()))
 }
 
-/// The host is out: it could not be reached, or does not let us work there.
+/// Removes a host from the run because it is unreachable or denies access.
 pub(super) fn lost(
     context: &super::context::Context<'_>,
     host: &mut super::host::HostRun,
@@ -201,14 +202,14 @@ pub(super) fn lost(
     host.lose();
     host.lost_why = Some(context.masker.text(&error.to_string()));
     host.lost_hint.clone_from(&hint);
-    // A host that answers, and only lets nobody become another user, is no host that is away.
+    // A host that responds but refuses privilege escalation has failed and is not unreachable.
     let refuses = matches!(error, RemoteError::Become { .. });
     if refuses {
         host.recap.unreachable = 0;
         host.recap.failed += 1;
     }
     if host.witness {
-        // It takes no part in the run; that it cannot be looked at matters for decisions only.
+        // The host takes no part in the run, so failing to observe it matters only for decisions.
         host.recap.unreachable = 0;
         context.emit(&Event::Warning {
             message: format!("{}: {}", host.name(), context.masker.text(&error.to_string())),

@@ -1,4 +1,4 @@
-//! Hosts and groups that a playbook makes while it runs, for the plays that follow.
+//! Adds the hosts and groups that a playbook creates at run time, for use by later plays.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::playbook::program::TaskStep;
 use crate::template::{Var, is_safe_name};
 
 impl Run<'_> {
-    /// Takes in the host or group that a task of the host at `owner` made.
+    /// Adds the host or group that a task on the host at index `owner` created.
     pub(super) fn made(&mut self, owner: usize, outcome: &Outcome) {
         if let Some(Json::Object(host)) = outcome.result.get("add_host") {
             self.add_host(host);
@@ -34,13 +34,13 @@ impl Run<'_> {
     fn add_host(&mut self, said: &Map<String, Json>) {
         let Some(name) = said.get("host_name").and_then(Json::as_str) else { return };
         let given = said.get("host_vars").and_then(Json::as_object);
-        // The task has evaluated these values already, and a host may have had a part in them.
+        // The task has already evaluated these values, and they may contain data from a host.
         let var = |(name, value): (&String, &Json)| (name.clone(), Var::Plain(value.clone()));
         let given: Layer = given.into_iter().flatten().map(var).collect();
         if !self.fleet.hosts.iter().any(|host| host.name == name) {
             let host = FleetHost::new(name);
             self.fleet.groups.entry("all".to_owned()).or_default().push(name.to_owned());
-            // The places of the others must stay.
+            // The indices of the other hosts must not change.
             if let Some(known) = self.hosts.iter_mut().find(|known| known.name() == name) {
                 (known.fleet, known.implicit) = (host.clone(), false);
             } else {
@@ -65,14 +65,14 @@ impl Run<'_> {
         });
     }
 
-    /// The host `name` belongs to `group` from now on, and so to `parents`.
+    /// Adds the host `name` to `group`, and therefore to `parents`.
     fn join(&mut self, name: &str, group: &str, parents: &[String]) {
         for group in parents.iter().map(String::as_str).chain([group]) {
             let members = self.fleet.groups.entry(group.to_owned()).or_default();
             if !members.iter().any(|member| member == name) {
                 members.push(name.to_owned());
             }
-            // A fact may have given the name: it must not lead to files outside of `group_vars`.
+            // The name may come from a fact, so it must not lead to files outside `group_vars`.
             let is_file_name = is_safe_name(group) && !group.contains('/');
             let vars = if is_file_name {
                 self.context.library.group_vars(&self.fleet.directory, group)
@@ -87,8 +87,8 @@ impl Run<'_> {
         }
     }
 
-    /// Sees to it that the hosts are there that `step` of the hosts at `places` is delegated to: a
-    /// playbook may name any.
+    /// Ensures that the run includes every host to which `step` is delegated from the hosts at the
+    /// indices `places`. A playbook may delegate to any host.
     pub(super) fn meet(&mut self, step: &TaskStep, vars: &PlayVars, places: &[usize]) {
         let Some(delegate) = &step.inherited.delegate_to else { return };
         if !self.context.library.is_ones_own() {
@@ -121,7 +121,7 @@ impl Run<'_> {
         }
     }
 
-    /// Changes what is said of a host, in the fleet and in the run.
+    /// Modifies a host's definition in both the fleet and the run.
     fn change(&mut self, name: &str, change: impl Fn(&mut FleetHost)) {
         self.fleet.hosts.iter_mut().filter(|host| host.name == name).for_each(&change);
         let hosts = self.hosts.iter_mut().filter(|host| host.name() == name);

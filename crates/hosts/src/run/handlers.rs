@@ -1,4 +1,4 @@
-//! Handlers: who was notified runs them once, in the order in which they are written.
+//! Runs handlers. A notified host runs each handler once, in the order of definition.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::error::Failure;
 use crate::playbook::program::{Flow, Step, TaskStep};
 
 impl Run<'_> {
-    /// Runs the handlers that were notified, in their order.
+    /// Runs the notified handlers in order.
     pub(super) async fn flush(
         &mut self,
         playing: &mut Playing<'_>,
@@ -29,7 +29,7 @@ impl Run<'_> {
             if due.is_empty() {
                 continue;
             }
-            // A handler is outside of all blocks.
+            // A handler runs outside all blocks.
             let mut flows = Vec::new();
             for host in due.iter().filter_map(|place| self.hosts.get(*place)) {
                 flows.push(host.flow.clone());
@@ -64,7 +64,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Finds the handlers that answer to what was notified.
+    /// Resolves the pending notifications to handlers.
     fn expand(&mut self, playing: &Playing<'_>, wave: &[usize]) {
         for &place in wave {
             let names = match self.hosts.get_mut(place) {
@@ -74,7 +74,7 @@ impl Run<'_> {
             for name in names.iter().flat_map(|name| playing.handlers.names_in(name)) {
                 let found = self.answering(playing, place, name);
                 if found.is_empty() {
-                    self.context.warn(format!("no handler is called `{name}`"));
+                    self.context.warn(format!("no handler is named `{name}`"));
                 }
                 if let Some(host) = self.hosts.get_mut(place) {
                     host.due.extend(found);
@@ -83,7 +83,8 @@ impl Run<'_> {
         }
     }
 
-    /// Places of the handlers that `name` is for: the first one called so, and all that listen to it.
+    /// Returns the indices of the handlers that `name` notifies: the first with that name, and all
+    /// that listen to it.
     fn answering(&self, playing: &Playing<'_>, place: usize, name: &str) -> BTreeSet<usize> {
         let steps = playing.handlers.by_precedence();
         let called = |step: &TaskStep| {

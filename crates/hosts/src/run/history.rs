@@ -1,8 +1,9 @@
-//! Runs that were: what their journals say.
+//! Reads the history of past runs from their journals.
 //!
-//! A journal whose last line is missing is one of a run that goes on, when its process still holds
-//! the journal, or of one that died. Damaged lines (a full disk, a power cut) are left out and
-//! counted. Journals of older versions have no first line; what can be known is said.
+//! A journal without a final line belongs to a run that is still in progress if its process holds
+//! the journal's lock, and otherwise to a run that died. Corrupt lines (from a full disk or a power
+//! cut) are skipped and counted. Journals from older versions have no header line, so only the
+//! available details are reported.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
@@ -15,62 +16,64 @@ use serde_json::Value as Json;
 use super::event::Event;
 use super::journal::{Beginning, Ending};
 
-/// Longest line that is read, in bytes: a diff of the longest file a template makes fits.
+/// The maximum line length to read, in bytes. It fits the diff of the largest file that a template
+/// can produce.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// What the file name of a journal ends with.
+/// The file name suffix of a journal.
 const SUFFIX: &str = ".jsonl";
 
-/// How a run stands.
+/// The status of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// All went well.
+    /// The run succeeded.
     Ok,
-    /// It ended with another exit code than 0.
+    /// The run exited with a non-zero code.
     Failed,
-    /// It goes on.
+    /// The run is in progress.
     Running,
-    /// It ended without a word: killed, or the machine went down. Run again, it does what is left.
+    /// The run ended without recording a result, because it was killed or the machine went down.
+    /// Running it again completes the remaining work.
     Died,
 }
 
-/// A run.
+/// The summary of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Record {
-    /// Which.
+    /// The details that identify the run.
     #[serde(flatten)]
     pub beginning: Beginning,
-    /// When it began, milliseconds since 1970.
+    /// The start time, in milliseconds since the Unix epoch.
     pub began_unix_ms: u64,
-    /// When its last line was written.
+    /// The time at which the last line was written.
     pub last_unix_ms: u64,
-    /// How it stands.
+    /// The run's status.
     pub outcome: Outcome,
-    /// Its exit code, once it ended.
+    /// The exit code, if the run has ended.
     pub exit: Option<u8>,
-    /// What failed and why.
+    /// A description of the failure and its cause.
     pub message: Option<String>,
-    /// It only looked.
+    /// Whether the run was in check mode.
     pub check: bool,
-    /// Lines that cannot be read.
+    /// The number of unreadable lines.
     pub damaged: u64,
 }
 
-/// A run with everything that happened in it.
+/// A run with all of its events.
 #[derive(Clone, Debug, Serialize)]
 pub struct Story {
-    /// The run.
+    /// The run's summary.
     #[serde(flatten)]
     pub record: Record,
-    /// What happened, in order, each with its time in milliseconds since 1970.
+    /// The events in order, each with its time in milliseconds since the Unix epoch.
     pub events: Vec<(u64, Event)>,
 }
 
-/// All runs whose journals are in `directory`, newest first. No directory: none.
+/// Lists the runs whose journals are in `directory`, newest first. A missing directory has no runs.
 ///
 /// # Errors
-/// The directory cannot be listed. Files that cannot be read are left out.
+/// Returns an error if the directory cannot be listed. Unreadable files are skipped.
 pub fn list(directory: &Path) -> io::Result<Vec<Record>> {
     let mut records: Vec<Record> =
         journals(directory)?.into_iter().filter_map(|path| read(&path, |_, _| {}).ok()).collect();
@@ -81,11 +84,11 @@ pub fn list(directory: &Path) -> io::Result<Vec<Record>> {
     Ok(records)
 }
 
-/// The run that is called `id`, or whose name begins so; `last` is the newest. `None`: there is no
-/// such run, or several.
+/// Returns the run whose ID equals or starts with `id`. `last` selects the newest run. Returns
+/// `None` if no run or several runs match.
 ///
 /// # Errors
-/// The journal cannot be read.
+/// Returns an error if the journal cannot be read.
 pub fn story(directory: &Path, id: &str) -> io::Result<Option<Story>> {
     let mut found = journals(directory)?;
     if id == "last" {
@@ -115,10 +118,11 @@ fn name_of(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()?.strip_suffix(SUFFIX)
 }
 
-/// Reads a journal line by line; `tell` is given every event.
+/// Reads a journal line by line, passing each event to `tell`.
 fn read(path: &Path, mut tell: impl FnMut(u64, Event)) -> io::Result<Record> {
     let file = File::open(path)?;
-    // Looked at before the lines: a run that ends meanwhile has its last line by then.
+    // Check the lock before reading, so that a run that ends in between has already written its
+    // last line.
     let held = match rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) {
         Err(error) => error == rustix::io::Errno::WOULDBLOCK,
         Ok(()) => rustix::fs::flock(&file, FlockOperation::Unlock).is_err(),
@@ -174,7 +178,7 @@ fn note(record: &mut Record, event: &Event) {
     }
 }
 
-/// What the file's name alone says.
+/// Builds a record from the file name alone.
 fn unknown(path: &Path) -> Record {
     let id = name_of(path).unwrap_or_default().to_owned();
     let seconds = id.split('-').next().and_then(|stamp| stamp.parse::<u64>().ok()).unwrap_or(0);
@@ -237,7 +241,7 @@ mod tests {
         assert_eq!(told.events.len(), 1);
         assert_eq!(told.record.beginning.cluster, "lab");
         assert_eq!(story(&runs, "last").unwrap().unwrap().record.beginning.id, "200-3");
-        assert!(story(&runs, "100").unwrap().is_none(), "two runs begin so");
+        assert!(story(&runs, "100").unwrap().is_none(), "two runs have this prefix");
         assert_eq!(story(&runs, "2").unwrap().unwrap().record.beginning.id, "200-3");
         assert!(story(&runs, "7").unwrap().is_none());
     }

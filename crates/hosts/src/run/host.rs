@@ -1,4 +1,4 @@
-//! One host of a run: its sessions, what is known of it, and how far it is.
+//! The per-host state of a run: sessions, observed state and progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,79 +21,85 @@ use crate::protocol::{Change, Done, Facts, HostError, Observed, Read};
 use crate::remote::{RemoteError, Session};
 use crate::template::Var;
 
-/// In the place of a user: the session of an earlier login that has the run's notes.
+/// The pseudo-user that identifies the session of an earlier login, which holds the run's lock and
+/// markers.
 const KEEPER: &str = "";
 
-/// A host while the run goes on.
+/// The state of a host during a run.
 pub(super) struct HostRun {
     pub(super) fleet: FleetHost,
-    /// What is provisioned on it.
+    /// The distribution to provision on the host.
     pub(super) distribution: Distribution,
     sessions: BTreeMap<Option<String>, Box<dyn Session>>,
-    /// The operators' lock as each session took it.
+    /// The request with which each session acquired the operation lock.
     locks: BTreeMap<Option<String>, Change>,
-    /// How often a link was cut.
+    /// The number of times that a connection was lost.
     cuts: u32,
-    /// What was seen.
+    /// The observed state of the host.
     pub(super) world: World,
-    /// Reads whose answers became stale: the next request takes them again.
+    /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<Stale>,
-    /// Registered results and `set_fact`.
+    /// The variables from `register` and `set_fact`.
     pub(super) known: Arc<Layer>,
     pub(super) flow: Flow,
-    /// It failed or was lost: it takes no part any more.
+    /// Whether the host has failed or was lost, and no longer takes part.
     pub(super) out: bool,
-    /// Why it was lost.
+    /// The reason that the host was lost.
     pub(super) lost_why: Option<String>,
-    /// What helps against that.
+    /// A suggested fix for the loss.
     pub(super) lost_hint: Option<String>,
-    /// The step that goes on failed on it.
+    /// Whether the current step failed on this host.
     pub(super) failed_now: bool,
-    /// It ends because others failed.
+    /// Whether the host was stopped because other hosts failed.
     pub(super) stopped: bool,
-    /// `meta: end_host` or `end_play`: nothing more in this play.
+    /// Whether `meta: end_host` or `end_play` ended this play for the host.
     pub(super) ended_play: bool,
-    /// It is looked at only: a server outside `--limit`.
+    /// Whether the host is only observed, because it is a server outside `--limit`.
     pub(super) witness: bool,
-    /// A play that it is in says `become: true`: it is looked at as root, too.
+    /// Whether one of the host's plays has `become: true`, in which case it is also observed as
+    /// root.
     pub(super) becomes: bool,
-    /// Some task becomes root there.
+    /// Whether any task becomes root on this host.
     pub(super) has_root: bool,
-    /// The playbook is a user's own, and the host is no server, of which all must be known beforehand.
+    /// Whether the playbook is user-defined and the host is not a server. A server's state must be
+    /// fully known in advance.
     pub(super) is_played: bool,
-    /// Why it was not reached when the run began. That counts when a task needs it.
+    /// The error from trying to reach the host at the start of the run. It is reported once a task
+    /// needs the host.
     pub(super) away: Option<RemoteError>,
-    /// The user that `world` was read as: another one may see other things.
+    /// The user as whom `world` was read. Another user may see different things.
     seen_by: Option<String>,
-    /// Login and user of the session that has the run's notes, once tasks have another login.
+    /// The login and user of the session that holds the run's lock and markers, once tasks use a
+    /// different login.
     keeper: Option<(FleetHost, Option<String>)>,
     pub(super) notes: Notes,
-    /// Its facts as they were last gathered.
+    /// The most recently gathered facts.
     pub(super) gathered: Gathered,
-    /// Names that tasks notified, in this play.
+    /// The handler names that tasks have notified in this play.
     pub(super) notified: Vec<String>,
-    /// Numbers of the handlers that it is due to run.
+    /// The indices of the handlers that are due to run.
     pub(super) due: BTreeSet<usize>,
-    /// Which play it is in, where others may have handlers of the same names.
+    /// The current play, if other plays may have handlers with the same names.
     pub(super) play: Option<String>,
-    /// It is the control machine, which the inventory does not have.
+    /// Whether the host is the implicit control node, which is not in the inventory.
     pub(super) implicit: bool,
-    /// All facts as variables, once it was looked at.
+    /// All facts as variables, once the host has been observed.
     pub(super) found: Option<Arc<Layer>>,
-    /// Facts that modules found, beside those that it says of itself.
+    /// The facts returned by modules, in addition to the gathered ones.
     pub(super) found_by_modules: Map<String, Json>,
-    /// The same as variables. As in Ansible, they win over the inventory's but not over the play's.
+    /// The module facts as variables. As in Ansible, they override the inventory's variables but
+    /// not the play's.
     pub(super) module_facts: Arc<Layer>,
-    /// Names of handlers that this host is owed: their marks are on it.
+    /// The names of pending handlers, whose markers are on the host.
     pub(super) owed: BTreeSet<String>,
-    /// What was changed since its twins were told.
+    /// The changes made since other hosts on the same machine were last notified.
     pub(super) changes: Vec<Change>,
-    /// In a check: changes that would have been made.
+    /// The changes that would have been made, in check mode.
     pub(super) predicted: Vec<Change>,
     pub(super) recap: HostRecap,
 }
 
-/// A read in an order, so that requests are the same each time.
+/// A stale read with a sort key, which makes requests deterministic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stale(String, Read);
 
@@ -151,7 +157,7 @@ impl HostRun {
         }
     }
 
-    /// The control machine, for an inventory that does not have it.
+    /// Creates the implicit control node host, for an inventory that does not list it.
     pub(super) fn implicit(distribution: Distribution) -> Self {
         let mut fleet = FleetHost::new(LOCALHOST);
         fleet.vars.set("ansible_connection", Var::Plain("local".into()));
@@ -162,12 +168,12 @@ impl HostRun {
         &self.fleet.name
     }
 
-    /// Whether there is a connection.
+    /// Returns whether any session is open.
     pub(super) fn is_connected(&self) -> bool {
         !self.sessions.is_empty()
     }
 
-    /// The machine's facts, once they were read.
+    /// Returns the host's facts, if they have been read.
     pub(super) fn facts(&self) -> Option<&Facts> {
         match self.world.peek(&Read::Facts) {
             Some(Observed::Facts(facts)) => Some(facts),
@@ -175,24 +181,26 @@ impl HostRun {
         }
     }
 
-    /// The lab host's directory; empty on real hosts and before facts are known.
+    /// Returns the lab host's directory, or an empty string for a real host or before facts are
+    /// known.
     pub(super) fn root(&self) -> &str {
         self.facts().and_then(|facts| facts.lab_root.as_deref()).unwrap_or_default()
     }
 
-    /// The user that tasks run as: `None` is the login user. The inventory's word counts first.
+    /// Returns the user that tasks run as, or `None` for the login user. The inventory's setting
+    /// takes precedence.
     pub(super) fn user(&self, keyword: Option<bool>, user: Option<&str>) -> Option<String> {
         let becomes = self.fleet.become_.or(keyword).unwrap_or(false);
         becomes.then(|| user.unwrap_or(&self.fleet.become_user).to_owned())
     }
 
-    /// As whom the host is looked at beside its tasks.
+    /// Returns the user as whom the host is observed outside its tasks.
     pub(super) fn looks_as(&self) -> Option<String> {
         self.user(Some(self.becomes), None)
     }
 
-    /// As whom the run's own things are written there: the lock, and marks of handlers. They are root's wherever any
-    /// task becomes root.
+    /// Returns the user who writes the run's own files, namely the lock and handler markers. This
+    /// is root if any task becomes root.
     pub(super) fn writes_as(&self) -> Option<String> {
         match self.keeper {
             Some(_) => Some(KEEPER.to_owned()),
@@ -200,7 +208,7 @@ impl HostRun {
         }
     }
 
-    /// It is reached with these connection variables from now on.
+    /// Uses these connection variables from now on.
     pub(super) fn log_in(&mut self, login: Layer) {
         if login != self.fleet.login {
             self.log_out();
@@ -208,8 +216,8 @@ impl HostRun {
         }
     }
 
-    /// The next task logs in anew. The session with the lock stays: the next login may not be allowed to
-    /// give it back.
+    /// Closes the sessions so that the next task logs in again. The session that holds the lock
+    /// stays open, because the next login may not be allowed to release it.
     pub(super) fn log_out(&mut self) {
         let (writer, keeper) = (self.writes_as(), Some(KEEPER.to_owned()));
         let (session, lock) = (self.sessions.remove(&writer), self.locks.remove(&writer));
@@ -224,7 +232,7 @@ impl HostRun {
         (self.away, self.seen_by, self.gathered.is_fresh) = (None, keeper, false);
     }
 
-    /// Whether what is known of it is what `user` sees.
+    /// Returns whether the observed state was read as `user`.
     pub(super) fn was_seen_by(&self, user: Option<&str>) -> bool {
         self.seen_by.as_deref() == user
     }
@@ -247,12 +255,12 @@ impl HostRun {
             self.sessions.insert(key.clone(), session);
         }
         self.sessions.get_mut(&key).ok_or_else(|| RemoteError::Unreachable {
-            message: "the session is gone".to_owned(),
+            message: "the session was closed".to_owned(),
             hint: None,
         })
     }
 
-    /// Takes `reads` and all that became stale, in one round trip.
+    /// Performs `reads` and all stale reads in one round trip.
     pub(super) async fn read(
         &mut self,
         context: &Context<'_>,
@@ -283,7 +291,7 @@ impl HostRun {
         };
         if answers.len() != wanted.len() {
             return Err(RemoteError::Unreachable {
-                message: "the host did not answer all that was asked".to_owned(),
+                message: "the host returned the wrong number of results".to_owned(),
                 hint: None,
             });
         }
@@ -293,14 +301,14 @@ impl HostRun {
         Ok(())
     }
 
-    /// The session of `user` is gone.
+    /// Closes the session of `user`.
     pub(super) fn leave_session(&mut self, user: Option<&str>) {
         if let Some(session) = self.sessions.remove(&user.map(str::to_owned)) {
             self.recap.round_trips += session.round_trips();
         }
     }
 
-    /// All sessions are gone: the machine starts anew.
+    /// Closes all sessions, for example because the machine is rebooting.
     pub(super) fn leave_sessions(&mut self) {
         self.keeper = None;
         self.locks.remove(&Some(KEEPER.to_owned()));
@@ -310,18 +318,18 @@ impl HostRun {
         }
     }
 
-    /// How often a link was cut, counted.
+    /// Records a lost connection and returns the total so far.
     pub(super) fn count_cut(&mut self) -> u32 {
         self.cuts += 1;
         self.cuts
     }
 
-    /// What takes the lock again that the session of `user` had.
+    /// Returns the change that reacquires the lock that the session of `user` held.
     pub(super) fn lock_of(&self, user: Option<&str>) -> Option<Change> {
         self.locks.get(&user.map(str::to_owned)).cloned()
     }
 
-    /// One look that is not kept.
+    /// Performs one read without caching the result.
     pub(super) async fn look(
         &mut self,
         context: &Context<'_>,
@@ -330,12 +338,13 @@ impl HostRun {
     ) -> Result<Result<Observed, HostError>, RemoteError> {
         let mut answers = self.looks(context, user, vec![read]).await?;
         answers.pop().ok_or_else(|| RemoteError::Unreachable {
-            message: "the host did not answer".to_owned(),
+            message: "the host returned no result".to_owned(),
             hint: None,
         })
     }
 
-    /// Looks that are not kept, in one round trip; one answer for each, in order.
+    /// Performs reads in one round trip without caching them. Returns one result for each, in
+    /// order.
     pub(super) async fn looks(
         &mut self,
         context: &Context<'_>,
@@ -351,14 +360,14 @@ impl HostRun {
         }
     }
 
-    /// Makes `changes` in one round trip, and forgets what they make stale.
+    /// Applies `changes` in one round trip and invalidates the observations that they affect.
     pub(super) async fn change(
         &mut self,
         context: &Context<'_>,
         user: Option<&str>,
         changes: Vec<Change>,
     ) -> Result<Made, RemoteError> {
-        // Before the request: after a lost connection nothing is known of what was changed.
+        // Invalidate before sending, because a lost connection leaves it unknown what was changed.
         self.forget(&changes);
         self.gathered.is_fresh = false;
         self.changes.extend(changes.iter().cloned());
@@ -382,7 +391,7 @@ impl HostRun {
         }
     }
 
-    /// Makes `changes` that come to the same when they are made twice.
+    /// Applies idempotent `changes`, retrying if the connection is lost.
     pub(super) async fn insist(
         &mut self,
         context: &Context<'_>,
@@ -390,29 +399,29 @@ impl HostRun {
         changes: Vec<Change>,
     ) -> Result<Vec<Result<Done, HostError>>, RemoteError> {
         loop {
-            // Ends: a host is given up when its link is cut too often.
+            // The loop terminates, because a host is abandoned after too many lost connections.
             if let Made::Answers(answers) = self.change(context, user, changes.clone()).await? {
                 return Ok(answers);
             }
         }
     }
 
-    /// Forgets what `changes` make stale, to be read again with the next request.
+    /// Invalidates the observations that `changes` affect, so that the next request rereads them.
     pub(super) fn forget(&mut self, changes: &[Change]) {
         self.forget_where(|read| changes.iter().any(|change| affects(change, read)));
     }
 
-    /// Forgets what moves by itself while a node comes up.
+    /// Invalidates the observations that change on their own while a node starts.
     pub(super) fn forget_moving(&mut self) {
         self.forget_where(moves_by_itself);
     }
 
-    /// Forgets what others than this run may have changed there.
+    /// Invalidates the observations that something outside this run may have changed.
     pub(super) fn forget_files(&mut self) {
         self.forget_where(|read| is_of_files(read) || matches!(read, Read::Command(_)));
     }
 
-    /// The machine may have started anew: what was seen of it is old, and its lock is gone.
+    /// Recovers from a possible reboot, after which observations are stale and the lock is gone.
     pub(super) async fn came_back(
         &mut self,
         context: &Context<'_>,
@@ -439,12 +448,12 @@ impl HostRun {
         });
     }
 
-    /// Forgets `reads`, to look again.
+    /// Invalidates `reads` so that they are repeated.
     pub(super) fn forget_reads(&mut self, reads: &[Read]) {
         self.world.forget(|read| reads.contains(read));
     }
 
-    /// The host was lost.
+    /// Marks the host as lost.
     pub(super) fn lose(&mut self) {
         self.flow.leave();
         self.failed_now = true;
@@ -455,7 +464,7 @@ impl HostRun {
         self.sessions.clear();
     }
 
-    /// Round trips of the open sessions.
+    /// Returns the total round trips of the open sessions.
     pub(super) fn round_trips(&self) -> u64 {
         self.sessions.values().map(|session| session.round_trips()).sum()
     }

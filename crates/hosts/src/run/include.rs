@@ -1,5 +1,5 @@
-//! Tasks that stand for others: when hosts come to one, what it stands for is read and put behind it,
-//! for those hosts.
+//! Dynamic includes. When hosts reach one, its tasks are loaded and inserted after it for those
+//! hosts.
 
 use serde_json::{Map, Value as Json};
 
@@ -12,16 +12,17 @@ use crate::playbook::program::{Program, TaskStep};
 use crate::playbook::{From, Later, Layer, open};
 use crate::template::Trust;
 
-/// What several hosts include in the same way.
+/// A group of hosts that include the same thing with the same arguments.
 struct Group {
     args: Map<String, Json>,
-    /// Variables of the loop's item.
+    /// The variables of the loop item.
     turn: Layer,
     hosts: Vec<usize>,
 }
 
 impl Run<'_> {
-    /// Finds out what `step`, whose place in `program` is before `next`, stands for.
+    /// Resolves the include `step`, which precedes index `next` in `program`, and inserts its
+    /// tasks.
     pub(super) fn include(
         &mut self,
         playing: &mut Playing<'_>,
@@ -67,14 +68,16 @@ impl Run<'_> {
                 }
             }
         }
-        // The first group comes first: each is put before those that were put there already.
+        // Insert in reverse so that the first group runs first, because each goes before those
+        // already inserted.
         for group in groups.into_iter().rev() {
             self.enter(playing, program, next, step, group, is_module, &name);
         }
     }
 
-    /// What the host at `place` includes, with the loop's variables, and how the other items ended.
-    #[expect(clippy::type_complexity, reason = "two lists that only the caller above takes")]
+    /// Returns the includes of the host at index `place` with their loop variables, and the
+    /// outcomes of the remaining items.
+    #[expect(clippy::type_complexity, reason = "the two lists have a single caller")]
     fn wishes(
         &self,
         step: &TaskStep,
@@ -103,7 +106,7 @@ impl Run<'_> {
         (entered, ended)
     }
 
-    #[expect(clippy::too_many_arguments, reason = "all of it belongs to the one include")]
+    #[expect(clippy::too_many_arguments, reason = "all arguments describe a single include")]
     fn enter(
         &mut self,
         playing: &mut Playing<'_>,
@@ -133,7 +136,7 @@ impl Run<'_> {
         }
     }
 
-    /// The include was skipped or failed on `hosts`.
+    /// Records that the include was skipped or failed on `hosts`.
     fn conclude_include(
         &mut self,
         program: &Program,
@@ -159,7 +162,8 @@ impl Run<'_> {
     }
 }
 
-/// Whether the text that `action: "{{ … }}"` gave may be parsed as a task's line, templates included.
+/// Returns whether the rendered text of `action: "{{ … }}"` is safe to parse as a task line,
+/// including any templates in it.
 fn is_safe_action(input: &Input) -> bool {
     let is_word = |part: &str| {
         !part.is_empty() && part.chars().all(|each| each.is_ascii_alphanumeric() || each == '_')
@@ -168,7 +172,8 @@ fn is_safe_action(input: &Input) -> bool {
     input.trust("file") == Trust::Trusted || action.trim().split('.').all(is_word)
 }
 
-/// `step`, a task whose module is not known yet, without what is only asked of the module's task.
+/// Returns `step`, a task whose module is not yet known, without the loop and conditions that apply
+/// only to the resolved task.
 fn plain(step: &TaskStep) -> TaskStep {
     let mut step = step.clone();
     step.task.loop_ = None;

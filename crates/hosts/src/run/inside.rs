@@ -1,5 +1,5 @@
-//! Tasks that no host carries out: facts, variables of files, hosts and groups that a playbook makes.
-//! They are over as soon as their arguments are known.
+//! Tasks that run inside the runner instead of on a host: setting facts, loading variable files,
+//! and adding hosts and groups. They finish as soon as their arguments are known.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,8 @@ use crate::playbook::program::TaskStep;
 use crate::playbook::{Layer, check_arguments, layer, read_vars};
 use crate::template::{Var, Vars, tagged_unsafe, unsafe_content};
 
-/// How `step` goes on with `input`: what concerns the run alone has ended.
+/// Returns the next stage of `step` with `input`. A task that only affects the run is finished
+/// immediately.
 pub(super) fn stage(
     context: &Context<'_>,
     step: &TaskStep,
@@ -48,7 +49,7 @@ fn facts(input: &Input) -> Outcome {
     Outcome { result, facts, ..Outcome::default() }
 }
 
-/// `include_vars`: a file, or the files of a directory in the order of their names.
+/// Implements `include_vars` for a file, or for the files of a directory in name order.
 fn included(
     context: &Context<'_>,
     step: &TaskStep,
@@ -77,7 +78,7 @@ fn included(
                 take(&path.to_string_lossy())?;
             }
         }
-        (None, None) => return Err("give `file` or `dir`".to_owned()),
+        (None, None) => return Err("specify `file` or `dir`".to_owned()),
     }
     if let Some(name) = text("name") {
         vars = Map::from_iter([(name.to_owned(), Json::Object(vars))]);
@@ -87,7 +88,8 @@ fn included(
         for (name, value) in &mut vars {
             let (old, source) = match known.get(name) {
                 Some(Var::Template(old)) => (old, old.clone()),
-                // The file's values are templates; the data that they are merged into must not become any.
+                // The file's values are templates, but the data that they are merged into must not
+                // become templates.
                 Some(Var::Plain(old)) => (old, with_unsafe_leaves(old)),
                 _ => continue,
             };
@@ -114,7 +116,7 @@ fn with_unsafe_leaves(data: &Json) -> Json {
     }
 }
 
-/// `new`, with what only `old` has where both are mappings.
+/// Returns `new`, extended with the keys that only `old` has wherever both are mappings.
 fn merged(old: Json, new: Json) -> Json {
     // A tag is a mapping with one key: with a second key it would no longer protect its content.
     if unsafe_content(&old).is_some() || unsafe_content(&new).is_some() {
@@ -132,7 +134,7 @@ fn merged(old: Json, new: Json) -> Json {
     }
 }
 
-/// Which files of a directory `include_vars` reads.
+/// The filter that selects which files of a directory `include_vars` reads.
 struct Chosen {
     extensions: Vec<String>,
     ignored: Vec<regex::Regex>,
@@ -165,7 +167,8 @@ impl Chosen {
         })
     }
 
-    /// The files below `root`, those of a directory before those of the directories in it.
+    /// Returns the matching files below `root`, listing a directory's files before those of its
+    /// subdirectories.
     fn files(&self, root: &Path) -> Vec<PathBuf> {
         self.below(root, 1)
     }
@@ -191,7 +194,7 @@ impl Chosen {
     }
 }
 
-/// Names of groups: a list, or a text with commas.
+/// Parses group names from a list or a comma-separated string.
 fn groups(value: Option<&Json>) -> Vec<Json> {
     match value {
         Some(Json::Array(items)) => items.clone(),
@@ -228,7 +231,7 @@ fn new_group(args: &Map<String, Json>) -> Result<Outcome, String> {
     let key = match args.get("key") {
         Some(Json::String(key)) => key.replace(' ', "-"),
         Some(Json::Number(key)) => key.to_string(),
-        _ => return Err("`key` must be a text".to_owned()),
+        _ => return Err("`key` must be a string".to_owned()),
     };
     let mut parents = groups(args.get("parents"));
     if parents.is_empty() {

@@ -1,5 +1,5 @@
-//! What can be known to be wrong before any host is touched and anything is kept: the playbook, its
-//! templates, its patterns, `--limit`.
+//! Validates a run before any host is contacted or anything is stored: the playbook, its templates,
+//! its host patterns and `--limit`.
 
 use serde_json::Value as Json;
 
@@ -13,10 +13,10 @@ use crate::playbook::{Play, Playbook, Text, read_vars};
 use crate::template::{Engine, Var, Vars};
 use crate::yaml::{Finding, Mark, report};
 
-/// Looks at everything that a run of `playbook` on `fleet` would read on this machine.
+/// Checks everything that a run of `playbook` on `fleet` would read on the control node.
 ///
 /// # Errors
-/// All that is wrong, with file, line and column.
+/// Returns all problems found, each with its file, line and column.
 pub fn inspect(
     library: &Library,
     playbook: &str,
@@ -27,13 +27,13 @@ pub fn inspect(
     limited(fleet, limit, ones_own)?;
     let (_, playbook) = read(library, fleet.distribution, playbook)?;
     let mut findings = Vec::new();
-    // From then on a task may have made a file that is not there yet.
+    // Once a task can write to the control node, a missing file may still be created later.
     let mut works_here = ones_own && fleet.hosts.iter().any(|host| is_here(&host.vars));
     for play in &playbook.plays {
         works_here |= ones_own && LOCAL.iter().any(|name| play.hosts.text.contains(name));
         files(library, play, works_here, &mut findings);
         works_here |= ones_own && Program::ahead(play).tasks().any(|step| brings_files(step));
-        // A pattern with a template is known when the run begins.
+        // A templated pattern is only known at run time.
         if !play.hosts.text.contains("{{")
             && let Err(error) = select(fleet, &play.hosts.text, ones_own)
         {
@@ -43,7 +43,7 @@ pub fn inspect(
     if findings.is_empty() { Ok(()) } else { Err(bad(report(&findings))) }
 }
 
-/// Reads the playbook called `name`, that of `distribution`.
+/// Reads the playbook `name` for `distribution`.
 pub(super) fn read(
     library: &Library,
     distribution: Distribution,
@@ -55,7 +55,8 @@ pub(super) fn read(
     Ok((found, playbook))
 }
 
-/// The hosts that `--limit` leaves, at least one; a playbook of `ones_own` may be for this machine alone.
+/// Returns the hosts that `--limit` selects, which must be at least one. A user-defined playbook
+/// (`ones_own`) may target only the control node.
 pub(super) fn limited(
     fleet: &Fleet,
     limit: Option<&str>,
@@ -74,7 +75,7 @@ pub(super) fn limited(
     }
 }
 
-/// The task of `--start-at-task` is one that the run comes to.
+/// Checks that the `--start-at-task` task is one that the run reaches.
 pub(super) fn has_start(playbook: &Playbook, options: &super::Options) -> Result<(), Failure> {
     let Some(start) = &options.plays.start_at else { return Ok(()) };
     let is_it = |step: &TaskStep| {
@@ -91,13 +92,13 @@ fn bad(why: String) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }
 
-/// Whether a host is this machine.
+/// Returns whether a host is the control node.
 pub(super) fn is_here(vars: &Vars) -> bool {
     let connection = vars.get("ansible_connection");
     matches!(connection, Some(Var::Template(Json::String(text)) | Var::Plain(Json::String(text))) if text == "local")
 }
 
-/// Whether `step` may make files on this machine.
+/// Returns whether `step` may create files on the control node.
 fn brings_files(step: &TaskStep) -> bool {
     let said = |text: &Text| text.text.contains("{{") || LOCAL.contains(&text.text.as_str());
     matches!(step.task.module.name, "fetch" | "synchronize")
@@ -105,12 +106,12 @@ fn brings_files(step: &TaskStep) -> bool {
         || step.inherited.connection.as_ref().is_some_and(|text| text.text.contains("local"))
 }
 
-/// The files that a play names: they are there, and the templates are well formed. Where it `works_here`,
-/// files may come to be.
+/// Checks that the files that a play names exist and that its templates are valid. If `works_here`
+/// is set, missing files may still be created by tasks.
 fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Finding>) {
     let mut works_here = works_here;
     for files in &play.vars_files {
-        // Of several files the first counts that is there; what a template names is known later.
+        // The first existing file of several is used. A templated name is only known later.
         let asks = |text: &Text| text.text.contains("{{");
         if files.iter().any(asks) {
             continue;
@@ -130,7 +131,7 @@ fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Fi
     let engine = Engine::new();
     for step in program.tasks().chain(handlers.tasks()) {
         let task = &step.task;
-        // What may never be reached does not have to be there.
+        // A task that may never run does not need its file to exist.
         works_here |= library.is_ones_own() && brings_files(step);
         let certain = !library.is_ones_own() || (step.inherited.when.is_empty() && !works_here);
         let Some(src) = task.args.get("src").and_then(Json::as_str) else { continue };
@@ -151,7 +152,7 @@ fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Fi
             continue;
         }
         match library.template_at(src, &task.place) {
-            // One with marks of its own is checked when it is rendered.
+            // A template with custom delimiters is checked when it is rendered.
             Ok(found) if found.file.text.starts_with("#jinja2:") => {}
             Ok(_) if task.args.keys().any(|key| key.ends_with("_string")) => {}
             Ok(found) => {

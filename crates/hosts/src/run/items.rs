@@ -1,4 +1,4 @@
-//! The items of a loop, each with its variables and its name in the report.
+//! Expands a loop into items, each with its variables and its label in the report.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -9,18 +9,18 @@ use crate::playbook::{Layer, Loop};
 use crate::secret::MASK;
 use crate::template::{Evaluated, TemplateError, Trust, Var, Vars};
 
-/// One turn of a loop; a task without one has a single turn that sets nothing.
+/// One iteration of a loop. A task without a loop has a single iteration that sets no variables.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turn {
-    /// Variables of this turn.
+    /// The variables of this iteration.
     pub(super) vars: Layer,
-    /// What its result says of it.
+    /// The fields that this iteration adds to its result.
     pub(super) said: Map<String, Json>,
-    /// The item as it is shown without a label.
+    /// The item as it is displayed if there is no label.
     pub(super) shown: String,
 }
 
-/// The turns of `step`.
+/// Returns the iterations of `step`.
 pub(super) fn turns(
     context: &Context<'_>,
     step: &TaskStep,
@@ -58,7 +58,7 @@ pub(super) fn turns(
     Ok(items.iter().enumerate().map(turn).collect())
 }
 
-/// What `with_…` makes of its terms, or `loop` as it is.
+/// Evaluates the loop's list: a `with_…` lookup applied to its terms, or `loop` as it is.
 fn list(
     context: &Context<'_>,
     control: &Loop,
@@ -71,7 +71,7 @@ fn list(
     }
 }
 
-/// `ansible_loop`: where an item stands among the others.
+/// Builds `ansible_loop`, which describes an item's position in the list.
 fn place_of(items: &[Json], index: usize, count: usize) -> Json {
     let mut place = json!({
         "index": index + 1,

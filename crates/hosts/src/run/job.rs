@@ -1,4 +1,5 @@
-//! A task on one host, before anything is sent: conditions, loop items, rendered arguments.
+//! Prepares a task for one host before anything is sent: conditions, loop items and rendered
+//! arguments.
 
 use std::collections::BTreeMap;
 
@@ -22,21 +23,21 @@ use crate::secret::MASK;
 use crate::template::{ErrorKind, TemplateError, Var, Vars};
 use crate::yaml::Mark;
 
-/// A task for one host, or those of its items that run at the same place as the same user.
+/// A task for one host, or the subset of its items that run on the same host as the same user.
 pub(super) struct Job {
-    /// The host whose task it is, by its place in the run.
+    /// The index of the host that the task belongs to.
     pub(super) owner: usize,
-    /// The host that it runs on.
+    /// The index of the host that the job runs on.
     pub(super) target: usize,
-    /// The user that it runs as.
+    /// The user that the job runs as.
     pub(super) user: Option<String>,
     pub(super) items: Vec<Item>,
-    /// The target was lost while it ran.
+    /// The error, if the target was lost while the job ran.
     pub(super) lost: Option<RemoteError>,
 }
 
 impl Job {
-    /// What is planned so far.
+    /// Returns the changes planned so far.
     pub(super) fn changes(&self) -> impl Iterator<Item = &Change> {
         self.items.iter().flat_map(|item| match &item.stage {
             Stage::Planned(_, planned) => planned.plan.changes.as_slice(),
@@ -45,11 +46,11 @@ impl Job {
     }
 }
 
-/// One item of a task; a task without a loop has one.
+/// One item of a task. A task without a loop has exactly one.
 pub(super) struct Item {
-    /// Which item of the loop it is.
+    /// The item's position in the loop.
     pub(super) number: usize,
-    /// The host that it runs on.
+    /// The index of the host that the item runs on.
     pub(super) target: usize,
     pub(super) label: Option<String>,
     pub(super) vars: Vars,
@@ -58,35 +59,35 @@ pub(super) struct Item {
     pub(super) stage: Stage,
 }
 
-/// What keywords come to for an item.
+/// The evaluated task keywords for an item.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keywords {
     pub(super) ignore_errors: bool,
     pub(super) ignore_unreachable: bool,
     pub(super) no_log: bool,
-    /// Tries after the first.
+    /// The number of attempts after the first.
     pub(super) retries: u32,
     pub(super) delay_seconds: u32,
     pub(super) notify: Vec<String>,
-    /// Nobody waits for it: it is ended after so many seconds.
+    /// The time limit in seconds, if the task runs in the background without being polled.
     pub(super) background: Option<u32>,
-    /// Its commands are ended after so many seconds.
+    /// The timeout for the task's commands, in seconds.
     pub(super) timeout: Option<u32>,
-    /// Seconds between the item before and this one.
+    /// The pause between the previous item and this one, in seconds.
     pub(super) pause: u32,
 }
 
-/// How far an item is.
+/// The processing stage of an item.
 pub(super) enum Stage {
-    /// Arguments are rendered.
+    /// The arguments have been rendered.
     Ready(Box<Input>),
-    /// It is planned.
+    /// The item has been planned.
     Planned(Box<Input>, Box<PlannedTask>),
-    /// It ended.
+    /// The item has finished.
     Ended(Box<Outcome>),
 }
 
-/// How an item ended.
+/// The outcome of an item.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outcome {
     pub(super) status: Status,
@@ -95,9 +96,9 @@ pub(super) struct Outcome {
     pub(super) hint: Option<String>,
     pub(super) reasons: Vec<String>,
     pub(super) diff: Option<String>,
-    /// Variables for the host.
+    /// The variables to set on the host.
     pub(super) facts: BTreeMap<String, Var>,
-    /// In a check: the result would be known only after the change.
+    /// Whether, in check mode, the result would be known only after applying the change.
     pub(super) unknown: bool,
 }
 
@@ -110,7 +111,7 @@ impl Outcome {
         Self::new(Status::Failed, message)
     }
 
-    /// What becomes of the task at `mark` whose template cannot be rendered.
+    /// Returns the outcome for the task at `mark` whose template cannot be rendered.
     pub(super) fn of_template(error: &TemplateError, mark: &Mark) -> Self {
         match error.kind {
             ErrorKind::NotYetKnown => Self {
@@ -121,7 +122,7 @@ impl Outcome {
         }
     }
 
-    /// Whether something was changed, also where it failed after that.
+    /// Returns whether something was changed, even if the item failed afterwards.
     pub(super) fn changed(&self) -> bool {
         self.status == Status::Changed || self.result.get("changed") == Some(&Json::Bool(true))
     }
@@ -137,12 +138,12 @@ impl Outcome {
     }
 }
 
-/// A condition as Ansible gives it back: what is a boolean stays one.
+/// Returns a condition as Ansible reports it, keeping a boolean as a boolean.
 fn expression(text: &str) -> Json {
     text.parse::<bool>().map_or_else(|_| text.into(), Json::Bool)
 }
 
-/// What is needed to prepare a task.
+/// The inputs needed to prepare a task.
 pub(super) struct Desk<'a, 'c> {
     pub(super) context: &'a Context<'c>,
     pub(super) cluster: &'a ClusterState,
@@ -151,8 +152,8 @@ pub(super) struct Desk<'a, 'c> {
 }
 
 impl Desk<'_, '_> {
-    /// Finds out what `step` is for the host at `owner`: everything that can be known without asking a
-    /// host. Items for which another host or user works are jobs of their own.
+    /// Evaluates `step` for the host at index `owner`, as far as possible without contacting a
+    /// host. Items that run on a different host or as a different user become separate jobs.
     pub(super) fn prepare(&self, owner: usize, step: &TaskStep) -> Vec<Job> {
         let Some(host) = self.hosts.get(owner) else { return Vec::new() };
         let mut made = Layer::new();
@@ -161,7 +162,7 @@ impl Desk<'_, '_> {
         let turns = match turns(self.context, step, &vars) {
             Ok(turns) => turns,
             Err(outcome) => {
-                // A list that does not exist does not matter when the task is skipped anyway.
+                // An undefined list does not matter if the task is skipped anyway.
                 let conditions = &step.inherited.when;
                 let skipped = plan::conditions(&self.context.engine, conditions, &vars);
                 let outcome = match skipped {
@@ -180,7 +181,7 @@ impl Desk<'_, '_> {
         for (number, turn) in turns.into_iter().enumerate() {
             let vars = self.scope.step(host, step, &made, turn.vars.clone());
             let (target, user, item) = self.item(owner, step, number, vars, turn);
-            // What one item sets the next ones know.
+            // Facts that one item sets are visible to later items.
             if let Stage::Ended(outcome) = &item.stage {
                 made.extend(outcome.facts.clone());
             }
@@ -195,7 +196,7 @@ impl Desk<'_, '_> {
         jobs
     }
 
-    /// One item, and where and as whom it runs.
+    /// Prepares one item, and returns the host and user that it runs as.
     fn item(
         &self,
         owner: usize,
@@ -266,7 +267,7 @@ impl Desk<'_, '_> {
         })
     }
 
-    /// The place of the host that `step` of the host at `owner` runs on.
+    /// Returns the index of the host on which `step` runs for the host at index `owner`.
     fn target(&self, owner: usize, step: &TaskStep, vars: &Vars) -> Result<usize, String> {
         let engine = &self.context.engine;
         let delegate = &step.inherited.delegate_to;
@@ -279,7 +280,7 @@ impl Desk<'_, '_> {
         let connection = keywords::text(engine, step.inherited.connection.as_ref(), vars);
         let says = |host: &HostRun| host.fleet.way().get("ansible_connection").is_some();
         match connection.map_err(|error| error.to_string())?.as_deref() {
-            // The host's own word counts first, and says so of most.
+            // The host's own `ansible_connection` takes precedence, and most hosts have one.
             Some("local" | "ansible.builtin.local") if !self.hosts.get(owner).is_some_and(says) => {
                 self.find(super::LOCALHOST)
             }
@@ -287,21 +288,21 @@ impl Desk<'_, '_> {
         }
     }
 
-    /// The place of the host called `name`.
+    /// Returns the index of the host named `name`.
     fn find(&self, name: &str) -> Result<usize, String> {
         let at = |name: &str| self.hosts.iter().position(|host| host.name() == name);
         let local = matches!(name, "127.0.0.1" | "::1").then_some(super::LOCALHOST);
         let place = at(name).or_else(|| local.and_then(at));
         match place {
             Some(place) if self.hosts.get(place).is_some_and(|host| host.lost_why.is_some()) => {
-                Err(format!("{name} is out of the run"))
+                Err(format!("{name} was lost earlier in the run"))
             }
             Some(place) => Ok(place),
-            None => Err(format!("{name} takes no part in the run")),
+            None => Err(format!("{name} is not part of the run")),
         }
     }
 
-    /// The module's input.
+    /// Builds the module's input.
     fn input(
         &self,
         runs_on: &HostRun,
@@ -328,7 +329,7 @@ impl Desk<'_, '_> {
     }
 }
 
-/// `ready`, `member` and `token` are about the host's own node unless they say otherwise.
+/// Makes `ready`, `member` and `token` default to the host's own node.
 pub(super) fn fill_node(
     cluster: &ClusterState,
     host: &HostRun,

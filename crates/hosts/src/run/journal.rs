@@ -1,8 +1,8 @@
-//! The run's journal: one line per event, on disk before the run goes on.
+//! The run's journal: one line per event, written to disk before the run continues.
 //!
-//! It is for people who want to know what a run did ([`super::history`] reads it); no run reads it,
-//! for truth is on the hosts. A run holds a lock on its journal as long as it lives, so that one
-//! that died is told from one that goes on.
+//! The journal is for users who want to know what a run did ([`super::history`] reads it). Runs
+//! never read it, because the hosts are the source of truth. A run locks its journal for as long as
+//! it lives, which distinguishes a run that died from one in progress.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -17,34 +17,34 @@ use super::RunSummary;
 use super::event::{Event, EventSink};
 use crate::error::ExitCode;
 
-/// The first line: which run this is.
+/// The first line of a journal, which identifies the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beginning {
-    /// The run's own name, unique.
+    /// The run's unique ID.
     pub id: String,
-    /// What it does: `up`.
+    /// The operation, for example `up`.
     pub what: String,
-    /// Absolute path of the inventory.
+    /// The absolute path of the inventory.
     pub inventory: String,
     /// The cluster's name.
     pub cluster: String,
-    /// Person, machine and process: `ada@laptop pid 4711`.
+    /// The user, machine and process, for example `ada@laptop pid 4711`.
     pub by: String,
-    /// Version of the program.
+    /// The program's version.
     pub version: String,
 }
 
-/// The last line: how it came out.
+/// The last line of a journal, which records the outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ending {
     /// The exit code.
     pub exit: u8,
-    /// What failed and why; `None` when nothing did.
+    /// A description of the failure and its cause, or `None` on success.
     pub message: Option<String>,
 }
 
 impl Ending {
-    /// Of a run that went to its end.
+    /// Returns the outcome of a run that ran to completion.
     pub(super) fn of(summary: &RunSummary) -> Self {
         let (code, what, hosts) = if !summary.failed.is_empty() {
             (ExitCode::HostFailed, "failed on", &summary.failed)
@@ -57,7 +57,7 @@ impl Ending {
     }
 }
 
-/// What a line says.
+/// The first or last entry of a journal.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 enum Mark<'a> {
@@ -65,7 +65,7 @@ enum Mark<'a> {
     End(&'a Ending),
 }
 
-/// A line with its time.
+/// A journal entry with its timestamp.
 #[derive(Serialize)]
 struct Line<T: Serialize> {
     at_unix_ms: u64,
@@ -82,10 +82,11 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Begins the journal of a run in `directory` (made when missing, mode 0700).
+    /// Creates the journal of a run in `directory`, which is created with mode 0700 if it is
+    /// missing.
     ///
     /// # Errors
-    /// The directory or the file cannot be made or written.
+    /// Returns an error if the directory or the file cannot be created or written.
     pub fn begin(directory: &Path, beginning: &Beginning) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let path = directory.join(format!("{}.jsonl", beginning.id));
@@ -97,23 +98,24 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Where it is.
+    /// Returns the journal's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes how the run came out. A run without it died, or goes on.
+    /// Records the run's outcome. A journal without one belongs to a run that died or is still in
+    /// progress.
     pub fn end(&mut self, ending: &Ending) {
         self.note(&Mark::End(ending));
     }
 
-    // A full disk of the control machine must not stop work on hosts half way.
+    // A full disk on the control node must not abort work on hosts halfway.
     fn note(&mut self, said: &impl Serialize) {
         if self.failed {
             return;
         }
         if let Err(error) = self.append(said) {
-            tracing::warn!("the journal {} ends here: {error}", self.path.display());
+            tracing::warn!("cannot write the journal {}, so later events are not recorded: {error}", self.path.display());
             self.failed = true;
         }
     }

@@ -1,4 +1,4 @@
-//! `changed_when` and `failed_when`: a playbook's own word on a result.
+//! Applies `changed_when` and `failed_when`, with which a playbook overrides a task's result.
 
 use serde_json::Value as Json;
 
@@ -9,7 +9,7 @@ use crate::playbook::Text;
 use crate::playbook::program::TaskStep;
 use crate::template::{Var, Vars};
 
-/// `outcome` as the task's conditions see it: they have the last word.
+/// Returns `outcome` as overridden by the task's conditions.
 pub(super) fn judge(
     context: &Context<'_>,
     step: &TaskStep,
@@ -73,7 +73,7 @@ pub(super) fn judge(
     outcome
 }
 
-/// `vars` with what `outcome` adds to them.
+/// Returns `vars` extended with the facts and registered result of `outcome`.
 pub(super) fn known(step: &TaskStep, vars: &Vars, outcome: &Outcome) -> Vars {
     let mut vars = vars.clone().with(outcome.facts.clone());
     if let Some(name) = &step.task.register {

@@ -1,5 +1,6 @@
-//! The variables that hosts have by themselves. They are made once; after that only of hosts of which
-//! something else is known. Those of hosts outside `--limit` are made when a template asks for them.
+//! Caches each host's own variables. They are built once, and rebuilt only for hosts whose facts or
+//! results have changed. Variables of hosts outside `--limit` are built when a template requests
+//! them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Deref, DerefMut};
@@ -15,7 +16,7 @@ use crate::node::config::schema;
 use crate::playbook::Layer;
 use crate::template::{HostVars, OtherHosts, Var, Vars};
 
-/// A value that is copied when it is changed while somebody else holds it.
+/// A copy-on-write value: it is cloned if it is modified while shared.
 #[derive(Debug, Default)]
 pub(super) struct Held<T>(Arc<T>);
 
@@ -39,7 +40,7 @@ impl<T: Clone> DerefMut for Held<T> {
     }
 }
 
-/// The variables of the run's hosts, and what they were made from.
+/// The cached variables of the run's hosts, with the inputs that they were built from.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     common: Option<Arc<Common>>,
@@ -47,17 +48,19 @@ pub(super) struct Kept {
     all: Arc<HostVars>,
 }
 
-/// One host. What it was made from is held here, so that another one is never at the same address.
+/// The cache entry of one host. It holds its inputs so that their addresses cannot be reused by new
+/// values.
 #[derive(Debug)]
 struct KeptHost {
     found: Option<Arc<Layer>>,
     known: Arc<Layer>,
-    /// Without what is known from tasks.
+    /// The host's variables, excluding those set by tasks.
     own: Vars,
 }
 
 impl Kept {
-    /// The variables of the run's `hosts` as they are now, and who has those of all others.
+    /// Returns the current variables of the run's `hosts`, and a provider for those of all other
+    /// hosts.
     pub(super) fn now(
         &mut self,
         fleet: &Held<Fleet>,
@@ -105,23 +108,24 @@ impl KeptHost {
     }
 }
 
-/// What hosts have in common. Fleet and cluster are held here, so that a change puts them at another
-/// address.
+/// The inputs shared by all hosts. The fleet and cluster are held here, so that modifying either
+/// moves it to a new address.
 #[derive(Debug)]
 struct Common {
     fleet: Arc<Fleet>,
-    /// Where each host stands in the fleet.
+    /// The index of each host in the fleet.
     places: OnceLock<HashMap<String, usize>>,
     cluster: Arc<ClusterState>,
     servers: Vec<String>,
-    /// The playbook is the user's own: the product's names are not in its way.
+    /// Whether the playbook is user-defined, in which case built-in variables must not shadow its
+    /// own.
     ones_own: bool,
     groups: Arc<Layer>,
-    /// What the product says of every host.
+    /// The built-in variables that every host has.
     of_product: Arc<Layer>,
 }
 
-/// Hosts outside `--limit` are not looked at, but the inventory's words on them count.
+/// Hosts outside `--limit` are not observed, but their inventory variables are available.
 impl OtherHosts for Common {
     fn names(&self) -> Vec<&str> {
         self.fleet.hosts.iter().map(|host| host.name.as_str()).collect()
@@ -168,10 +172,11 @@ impl Common {
         }
     }
 
-    /// The variables of `host`, with its facts if it takes part in the run.
+    /// Returns the variables of `host`, including its facts if it takes part in the run.
     fn vars_of(&self, host: &FleetHost, run: Option<&HostRun>) -> Vars {
         let found = run.and_then(|run| run.found.as_ref());
-        // Where there is no cluster, a playbook's own words may be called like what the product says of one.
+        // Without a cluster, a playbook's own variables may use the names of the built-in cluster
+        // variables.
         let has_cluster = !self.ones_own || !self.servers.is_empty();
         let role = host.role.map(|role| ("role".to_owned(), Var::Plain(json!(role))));
         let role: Arc<Layer> = Arc::new(role.into_iter().collect());
@@ -192,7 +197,7 @@ impl Common {
             vars.push(of_cluster);
         }
         vars = vars.with(found.cloned().unwrap_or_default());
-        // What the inventory says wins over what was found, but not over who the host is.
+        // Inventory variables override facts, but not the host's identity variables.
         vars.push_all(&host.vars);
         if let Some(run) = run {
             vars.push(Arc::clone(&run.module_facts));
@@ -204,7 +209,7 @@ impl Common {
     }
 }
 
-/// Who a host is.
+/// Returns a host's identity variables, such as `inventory_hostname`.
 fn who(host: &FleetHost) -> Layer {
     let short = host.name.split('.').next().unwrap_or_default();
     let mut who = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What a run learns of a host: its facts, what modules found there, and results of tasks.
+//! Records what a run learns about a host: gathered facts, module facts and task results.
 
 use std::sync::Arc;
 
@@ -13,19 +13,19 @@ use crate::protocol::{HostError, Observed, Read};
 use crate::remote::RemoteError;
 use crate::template::Var;
 
-/// The facts that a host said of itself.
+/// The facts gathered from a host.
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
     facts: Map<String, Json>,
-    /// Who asked: some are about that user.
+    /// The user who gathered the facts. Some facts describe that user.
     user: Option<String>,
-    /// Nothing was changed there since.
+    /// Whether the host has been unchanged since the facts were gathered.
     pub(super) is_fresh: bool,
 }
 
 impl HostRun {
-    /// Takes in the answer to `read`. In the plays of a user's own playbook facts stay as they are until
-    /// they are gathered again, as in Ansible.
+    /// Records the result of `read`. As in Ansible, facts in a user-defined play stay unchanged
+    /// until they are gathered again.
     pub(super) fn see(&mut self, read: Read, answer: Result<Observed, HostError>) {
         let is_wanted = read == Read::Facts && (self.play.is_none() || self.found.is_none());
         self.world.insert(read, answer);
@@ -36,7 +36,7 @@ impl HostRun {
         }
     }
 
-    /// Gathers facts as `user`, unless they would be the same.
+    /// Gathers facts as `user`, unless the current ones are still valid.
     pub(super) async fn gather(
         &mut self,
         context: &Context<'_>,
@@ -52,7 +52,7 @@ impl HostRun {
 
     fn take_facts(&mut self, user: Option<String>, is_fresh: bool) {
         let Some(facts) = self.facts().map(modules::facts) else { return };
-        // What `setup` found before is old.
+        // These replace any earlier results of `setup`.
         for name in facts.keys() {
             self.found_by_modules.remove(name);
         }
@@ -60,35 +60,35 @@ impl HostRun {
         self.note_facts();
     }
 
-    /// Takes in facts that a module found.
+    /// Records facts that a module returned.
     pub(super) fn find(&mut self, facts: Map<String, Json>) {
         self.found_by_modules.extend(facts);
         self.note_facts();
     }
 
-    /// Forgets what modules found.
+    /// Clears the facts that modules returned.
     pub(super) fn clear_facts(&mut self) {
         self.found_by_modules.clear();
         self.note_facts();
     }
 
-    /// Gives the host a variable.
+    /// Sets a variable on the host.
     pub(super) fn learn(&mut self, name: impl Into<String>, var: Var) {
         Arc::make_mut(&mut self.known).insert(name.into(), var);
     }
 
-    /// Gives the host variables.
+    /// Sets several variables on the host.
     pub(super) fn learn_all(&mut self, vars: Layer) {
         if !vars.is_empty() {
             Arc::make_mut(&mut self.known).extend(vars);
         }
     }
 
-    /// Makes variables of all facts.
+    /// Rebuilds the variables from all facts.
     fn note_facts(&mut self) {
         let mut facts = self.gathered.facts.clone();
         facts.extend(self.found_by_modules.clone());
-        // Ansible shortens all names but this one.
+        // Ansible strips the prefix from every name except this one.
         let short = |name: &str| {
             name.strip_prefix("ansible_")
                 .filter(|short| *short != "local")

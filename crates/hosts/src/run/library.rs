@@ -1,5 +1,5 @@
-//! Where playbooks and templates come from: built in, unless a file on disk has the same name and
-//! says something else.
+//! Locates playbooks and templates. The built-in file is used unless a file on disk has the same
+//! name and different content.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,43 +11,43 @@ use super::texts::{home, read, shown, source_file};
 use crate::playbook::{Layer, Place, Source as _, SourceFile, layer, read_vars};
 use crate::template::is_safe_name;
 
-/// Playbooks and templates.
+/// A source of playbooks and templates.
 #[derive(Clone, Debug)]
 pub struct Library {
-    /// Directories whose files win, the first one first.
+    /// The directories whose files override built-in ones, in order of precedence.
     directories: Vec<Directory>,
-    /// The playbook that is run is one's own.
+    /// Whether the playbook being run is user-defined.
     ones_own: bool,
-    /// A playbook that is no file: its name and its text.
+    /// The name and text of an in-memory playbook.
     given: Option<(String, String)>,
-    /// Where roles and collections are beside those of the playbook.
+    /// Additional locations of roles and collections, besides the playbook's own.
     pub(super) shared: Arc<Shared>,
-    /// Files for hosts.
+    /// The local files to copy to hosts.
     files: LocalFiles,
-    /// Modules that are not built in.
+    /// The external (Python) modules.
     python: Python,
 }
 
 /// Directories that several playbooks share.
 #[derive(Clone, Debug, Default)]
 pub struct Shared {
-    /// With roles.
+    /// The directories that contain roles.
     pub roles: Vec<String>,
-    /// With `ansible_collections`.
+    /// The directories that contain `ansible_collections`.
     pub collections: Vec<String>,
 }
 
-/// A directory with files that win.
+/// A directory whose files override built-in ones.
 #[derive(Clone, Debug)]
 struct Directory {
     path: PathBuf,
-    /// Somebody named it, so files that lie in it itself count, too. In the directory that a person
-    /// happens to stand in only those of `playbooks`, `templates` and `files` do.
+    /// Whether the user specified the directory, in which case its top-level files count too. In
+    /// the implicit working directory, only `playbooks`, `templates` and `files` are searched.
     named: bool,
 }
 
 impl Directory {
-    /// Where the file `name` of a kind may be.
+    /// Returns the candidate paths for the file `name` of this `kind`.
     fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
         let (own, below) = (self.path.join(name), self.path.join(kind).join(name));
         match (self.named, kind) {
@@ -58,27 +58,27 @@ impl Directory {
     }
 }
 
-/// A file and where it came from.
+/// A file and its origin.
 #[derive(Clone, Debug)]
 pub struct Found {
     /// The file.
     pub file: SourceFile,
-    /// `built in`, or its path.
+    /// `built in`, or the file's path.
     pub origin: String,
-    /// It stands in for a built-in one and says something else.
+    /// Whether the file overrides a built-in one with different content.
     pub replaces: bool,
 }
 
 impl Library {
-    /// A library in which files of `playbook_dir` (`--playbook-dir`) win; without it those of
-    /// `here`, the directory that the person works in.
+    /// Creates a library in which files in `playbook_dir` (`--playbook-dir`) take precedence, or
+    /// else those in the working directory `here`.
     pub fn new(playbook_dir: Option<&Path>, here: &Path) -> Self {
         let path = playbook_dir.unwrap_or(here).to_owned();
         let directories = vec![Directory { path, named: playbook_dir.is_some() }];
         Self { directories, ..Self::built_in() }
     }
 
-    /// A library of the built-in files alone.
+    /// Creates a library with only the built-in files.
     pub fn built_in() -> Self {
         Self {
             directories: Vec::new(),
@@ -90,30 +90,32 @@ impl Library {
         }
     }
 
-    /// The same for a playbook of one's own: what has a built-in file's name has it by chance.
+    /// Marks the playbook as user-defined, so that a file that shares a built-in file's name does
+    /// not count as an override.
     pub fn of_ones_own(self) -> Self {
         Self { ones_own: true, ..self }
     }
 
-    /// The same with a playbook that is no file. Its files are looked for as if it were one of this directory.
+    /// Adds an in-memory playbook. Its files are looked up as if it were in the library's
+    /// directory.
     #[must_use]
     pub fn with_playbook(self, name: &str, text: String) -> Self {
         Self { given: Some((name.to_owned(), text)), ..self }
     }
 
-    /// The same with roles and collections of other places, too.
+    /// Adds further locations of roles and collections.
     #[must_use]
     pub fn with_shared(self, shared: Shared) -> Self {
         Self { shared: Arc::new(shared), ..self }
     }
 
-    /// Whether [`Self::of_ones_own`] made it.
+    /// Returns whether the playbook is user-defined (see [`Self::of_ones_own`]).
     pub(crate) fn is_ones_own(&self) -> bool {
         self.ones_own
     }
 
-    /// What a person types for the playbook `name`: `up` for `site.yml`, `token rotate` for
-    /// `token-rotate.yml`, `play mine.yml` for one of their own.
+    /// Returns the command that runs the playbook `name`: `up` for `site.yml`, `token rotate` for
+    /// `token-rotate.yml`, and `play mine.yml` for a user-defined playbook.
     pub fn verb(&self, name: &str) -> String {
         match name.strip_suffix(".yml") {
             _ if self.given.as_ref().is_some_and(|(given, _)| given == name) => name.to_owned(),
@@ -132,13 +134,13 @@ impl Library {
         }
     }
 
-    /// Whether there is a built-in playbook `name`, be it for K3s alone.
+    /// Returns whether `name` is a built-in playbook, including K3s-only ones.
     fn is_built_in(name: &str) -> bool {
         let library = Self::built_in();
         [name, &format!("k3s/{name}")].iter().any(|name| library.playbook(name).is_ok())
     }
 
-    /// The playbook `name`, for example `site.yml`.
+    /// Returns the playbook `name`, for example `site.yml`.
     pub fn playbook(&self, name: &str) -> Result<Found, String> {
         if let Some((_, text)) = self.given.as_ref().filter(|(given, _)| given == name) {
             let directory = self.directories.first().map(|directory| shown(&directory.path));
@@ -149,22 +151,22 @@ impl Library {
         self.find("playbooks", name)
     }
 
-    /// The template `name`, for example `server.yaml.j2`.
+    /// Returns the template `name`, for example `server.yaml.j2`.
     pub fn template(&self, name: &str) -> Result<Found, String> {
         self.find("templates", name)
     }
 
-    /// The template `name` of a task that is written at `place`.
+    /// Returns the template `name` for a task defined at `place`.
     pub fn template_at(&self, name: &str, place: &Place) -> Result<Found, String> {
         self.found_at("templates", name, place).unwrap_or_else(|| self.template(name))
     }
 
-    /// The file of variables `name` of a play or task that is written at `place`.
+    /// Returns the variables file `name` for a play or task defined at `place`.
     pub fn vars_at(&self, name: &str, place: &Place) -> Result<Found, String> {
         self.found_at("vars", name, place).unwrap_or_else(|| self.playbook(name))
     }
 
-    /// The file `name` for `copy` of a task that is written at `place`.
+    /// Returns the file `name` for a `copy` task defined at `place`.
     pub fn file_at(&self, name: &str, place: &Place) -> Result<LocalContent, String> {
         let Some(path) = self.path_at("files", name, place).filter(|path| path.is_file()) else {
             return self.file(name);
@@ -173,8 +175,8 @@ impl Library {
         self.files.read(&path).map_err(show)
     }
 
-    /// Where `name` is for a task that is written at `place`, looked for in directories called `kind`
-    /// and beside them.
+    /// Returns the path of `name` for a task defined at `place`, searching the `kind`
+    /// subdirectories and their parents.
     pub fn path_at(&self, kind: &str, name: &str, place: &Place) -> Option<PathBuf> {
         if !self.ones_own {
             return None;
@@ -187,8 +189,8 @@ impl Library {
         place.searched().iter().flat_map(below).find(|path| path.exists())
     }
 
-    /// What files say of a group that a playbook made: `group_vars` beside the playbook, and in the
-    /// inventory's directory.
+    /// Returns the variables of a group that a playbook created, from `group_vars` next to the
+    /// playbook and in the inventory's directory.
     pub(super) fn group_vars(&self, inventory: &str, group: &str) -> Layer {
         let own = self.directories.iter().map(|directory| directory.path.clone());
         let mut places = vec![PathBuf::from(inventory)];
@@ -208,12 +210,13 @@ impl Library {
         vars
     }
 
-    /// Modules in Python.
+    /// Returns the external (Python) modules.
     pub(super) fn python(&self) -> &Python {
         &self.python
     }
 
-    /// Directories around `place` that may have modules in `library`, and those with collections.
+    /// Returns the directories around `place` that may have modules in `library`, and the
+    /// directories that contain collections.
     pub(super) fn around(&self, place: &Place) -> (Vec<String>, Vec<String>) {
         let places = place.searched();
         let beside = places.iter().map(|place| format!("{place}/collections"));
@@ -227,7 +230,7 @@ impl Library {
         Some(source_file(&path).map(found))
     }
 
-    /// The file `name` for `copy`, which is never built in.
+    /// Returns the file `name` for `copy`. Such files are never built in.
     pub fn file(&self, name: &str) -> Result<LocalContent, String> {
         let path = Path::new(name);
         let candidates: Vec<PathBuf> = if path.is_absolute() {
@@ -243,13 +246,14 @@ impl Library {
                     .map_err(|error| format!("cannot read {}: {error}", candidate.display()));
             }
         }
-        Err(format!("there is no file `{name}` on the control machine"))
+        Err(format!("there is no file `{name}` on the control node"))
     }
 
-    /// Begins to hash the long ones of files that will be asked for, while hosts are connected to.
+    /// Starts hashing the large ones among `files` in the background, while connections to hosts
+    /// are being opened.
     pub(super) fn read_ahead(&self, files: Vec<(String, Arc<Place>)>) {
         let library = self.clone();
-        // What is wrong with one is said to who asks for it.
+        // Errors are reported when a task requests the file.
         std::thread::spawn(move || {
             for (name, place) in &files {
                 drop(library.file_at(name, place));
@@ -327,7 +331,7 @@ mod tests {
     #[test]
     fn every_built_in_playbook_can_be_read() {
         let library = Library::built_in();
-        // Others are files of tasks, which playbooks import.
+        // The other files are task lists that playbooks import.
         let is_playbook = |(path, text): &&(&str, &str)| {
             path.starts_with("playbooks/")
                 && text.lines().any(|line| {

@@ -1,4 +1,5 @@
-//! The hosts, tasks and tags of a playbook, as far as they are known without a host.
+//! Lists the hosts, tasks and tags of a playbook, as far as they are known without contacting a
+//! host.
 
 use std::collections::BTreeSet;
 
@@ -12,34 +13,34 @@ use crate::playbook::program::Program;
 use crate::playbook::{Play, layer};
 use crate::template::{Engine, Vars};
 
-/// A play as a run would take it.
+/// A play as a run would execute it.
 #[derive(Debug, Serialize)]
 pub struct ListedPlay {
-    /// Its name.
+    /// The play's name.
     pub name: String,
-    /// Its pattern of hosts.
+    /// The play's host pattern.
     pub pattern: String,
-    /// The hosts of the pattern that `--limit` leaves.
+    /// The hosts that match both the pattern and `--limit`.
     pub hosts: Vec<String>,
-    /// Its own tags.
+    /// The play's own tags.
     pub tags: BTreeSet<String>,
-    /// The tasks that `--tags` and `--skip-tags` leave, without those that are included later.
+    /// The tasks that `--tags` and `--skip-tags` select, excluding dynamically included ones.
     pub tasks: Vec<ListedTask>,
 }
 
 /// A task of a [`ListedPlay`].
 #[derive(Debug, Serialize)]
 pub struct ListedTask {
-    /// Its name, behind that of its role.
+    /// The task's name, prefixed with its role's name.
     pub name: String,
-    /// Its tags, with those that it inherits.
+    /// The task's tags, including inherited ones.
     pub tags: BTreeSet<String>,
 }
 
-/// The plays of `playbook`.
+/// Lists the plays of `playbook`.
 ///
 /// # Errors
-/// All that would keep a run from beginning.
+/// Returns any error that would prevent a run from starting.
 pub fn list(
     library: &Library,
     playbook: &str,
@@ -52,7 +53,7 @@ pub fn list(
     let engine = Engine::new();
     let listed = |play: &Play| {
         let vars = Vars::default().with(layer(&play.vars)).with(fleet.extra.clone());
-        // A pattern that needs what hosts say selects none yet.
+        // A pattern that depends on host facts selects no hosts yet.
         let pattern = engine.render(&play.hosts.text, &vars);
         let pattern = pattern.map_or_else(|_| play.hosts.text.clone(), |rendered| rendered.text);
         let hosts = select(fleet, &pattern, true).unwrap_or_default().into_iter();

@@ -1,4 +1,4 @@
-//! Files of this machine on their way to hosts.
+//! Reads files on the control node that are to be copied to hosts.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,36 +9,36 @@ use parking_lot::Mutex;
 
 use crate::modules::LocalFile;
 
-/// A long file, once it was hashed.
+/// The cache slot for a large file, filled once it has been hashed.
 type Hashed = Arc<Mutex<Option<LocalFile>>>;
 
-/// Longest file that is held in memory, in bytes.
+/// The maximum size of a file that is held in memory, in bytes.
 const SHORT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// What a file of the control machine holds.
+/// The content of a file on the control node.
 #[derive(Clone, Debug)]
 pub enum LocalContent {
-    /// All of it.
+    /// The complete content.
     Short(Vec<u8>),
-    /// Too long to be held for each host.
+    /// A reference to a file that is too large to hold in memory for each host.
     Long(LocalFile),
 }
 
-/// Reads files; each long one is hashed once in a run.
+/// Reads local files. Each large file is hashed once per run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalFiles {
     long: Arc<Mutex<BTreeMap<PathBuf, Hashed>>>,
 }
 
 impl LocalFiles {
-    /// A short file whole; of a long one what it takes to send it.
+    /// Reads a small file completely. For a large file, returns only what is needed to upload it.
     pub(super) fn read(&self, path: &Path) -> io::Result<LocalContent> {
         let size = fs::File::open(path)?.metadata()?.len();
         if size <= SHORT_BYTES_MAX {
             return fs::read(path).map(LocalContent::Short);
         }
         let place = Arc::clone(self.long.lock().entry(path.to_owned()).or_default());
-        // Who comes while it is hashed waits for that.
+        // Concurrent callers wait here while the file is hashed.
         let mut known = place.lock();
         if let Some(file) = known.as_ref().filter(|file| file.size == size) {
             return Ok(LocalContent::Long(file.clone()));

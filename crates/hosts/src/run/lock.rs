@@ -1,4 +1,5 @@
-//! One operator at a time: the lock is a file on the servers, taken before the first change.
+//! The operation lock, which admits one operator at a time. It is a file on the servers, acquired
+//! before the first change.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +14,21 @@ use crate::cluster::layout::Role;
 use crate::error::{ExitCode, Failure};
 use crate::protocol::{Change, HostErrorKind, LockHolder, Read};
 
-/// How long a lock lasts when its holder is heard of no more, in milliseconds: longer than the
-/// longest step, which is a start that waits for a quorum.
+/// The lifetime of a lock that is no longer renewed, in milliseconds. It exceeds the longest step,
+/// which is a start that waits for a quorum.
 const TTL_MS: u64 = 10 * 60 * 1000;
 
-/// The lock of a verb that is made of several runs, on one host.
+/// The lock, on one host, of a command that consists of several runs.
 pub struct VerbLock;
 
 impl VerbLock {
-    /// What is read to know who holds it.
+    /// Returns the read that reports the lock's holder.
     pub fn read(root: &str) -> Read {
         Read::File { path: format!("{root}{LOCK}"), bytes_max: HOLDER_BYTES_MAX }
     }
 
-    /// Takes it for the run `id`. `held` is what [`Self::read`] answered: the lock of a process of this
-    /// machine that is gone is taken over.
+    /// Returns the change that acquires the lock for the run `id`. `held` is the result of
+    /// [`Self::read`]. A lock left by a dead process on the control node is taken over.
     pub fn take(root: &str, id: &str, purpose: &str, held: Option<&[u8]>, steal: bool) -> Change {
         let other = held.and_then(|bytes| serde_json::from_slice::<LockHolder>(bytes).ok());
         Change::Lock {
@@ -43,12 +44,12 @@ impl VerbLock {
         }
     }
 
-    /// Gives it back.
+    /// Returns the change that releases the lock.
     pub fn give_back(root: &str, id: &str) -> Change {
         Change::Unlock { path: format!("{root}{LOCK}"), id: named(id) }
     }
 
-    /// The person, the machine and the process that a lock says.
+    /// Returns the user, machine and process that are recorded as the lock's owner.
     pub fn owner() -> String {
         owner()
     }
@@ -57,15 +58,15 @@ impl VerbLock {
 /// The locks that a run holds.
 #[derive(Debug, Default)]
 pub(super) struct Lock {
-    /// Hosts by their place in the run.
+    /// The indices of the locked hosts.
     held: BTreeSet<usize>,
     taken: bool,
 }
 
 impl Lock {
-    /// Takes the lock, unless it is held already: on all servers, or without servers on all hosts. The
-    /// first in the inventory's order decides, so that of two operators one gets it and the other
-    /// none; then the others all at once.
+    /// Acquires the lock, unless it is already held, on all servers, or on all hosts if there are
+    /// no servers. The first host in inventory order is locked first, so that exactly one of two
+    /// competing operators wins. The others are then locked concurrently.
     pub(super) async fn take(
         &mut self,
         context: &Context<'_>,
@@ -103,7 +104,7 @@ impl Lock {
         Ok(())
     }
 
-    /// Gives the lock back wherever it is held. A host that is lost meanwhile lets it run out.
+    /// Releases the lock wherever it is held. On a host that was lost, the lock expires by itself.
     pub(super) async fn give_back(&mut self, context: &Context<'_>, hosts: &mut [HostRun]) {
         self.taken = false;
         let held = std::mem::take(&mut self.held);
@@ -114,14 +115,14 @@ impl Lock {
             let unlock = Change::Unlock { path, id: holder_id(context) };
             let user = host.writes_as();
             if let Err(error) = host.insist(context, user.as_deref(), vec![unlock]).await {
-                context.warn(format!("{}: the lock is left behind: {error}", host.name()));
+                context.warn(format!("{}: cannot release the lock: {error}", host.name()));
             }
         }))
         .await;
     }
 }
 
-/// Takes the lock of one host.
+/// Acquires the lock on one host.
 async fn lock(context: &Context<'_>, host: &mut HostRun) -> Result<(), Failure> {
     let change = Change::Lock {
         path: host.notes.lock.clone(),
@@ -152,19 +153,19 @@ async fn lock(context: &Context<'_>, host: &mut HostRun) -> Result<(), Failure> 
         Ok(Some(Err(error))) if error.kind == HostErrorKind::Locked => {
             let message = context.masker.text(&error.message);
             return Err(Failure::new(ExitCode::Locked, format!("{name}: {message}")).hint(
-                "wait until that run is over; if it is not running any more, give --break-lock",
+                "wait for that run to finish; if it is no longer running, use --break-lock",
             ));
         }
         Ok(Some(Err(error))) => error.message,
-        Ok(None) => "no answer".to_owned(),
+        Ok(None) => "no response".to_owned(),
         Err(error) => error.to_string(),
     };
     let message = format!("{name}: cannot take the lock: {}", context.masker.text(&message));
     Err(Failure::new(ExitCode::HostFailed, message))
 }
 
-/// Whether the lock is one of a run whose process was on this machine and is gone: nobody needs to
-/// wait for the end of its time.
+/// Returns whether the lock belongs to a dead process on the control node, in which case there is
+/// no need to wait for it to expire.
 fn is_left_behind(other: &LockHolder) -> bool {
     let (Some((_, place)), Some((_, pid))) =
         (other.id.rsplit_once('@'), other.owner.rsplit_once(" pid "))
@@ -176,8 +177,8 @@ fn is_left_behind(other: &LockHolder) -> bool {
     process_space().is_some_and(|own| own == place) && pid.is_some_and(gone)
 }
 
-/// A name for the space in which process numbers mean the same: this boot of this kernel, and its
-/// process namespace. `None` when the system does not tell.
+/// Returns an identifier for the scope in which PIDs are comparable: this kernel boot and PID
+/// namespace. Returns `None` if the system does not expose them.
 fn process_space() -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
@@ -185,7 +186,7 @@ fn process_space() -> Option<String> {
     Some(hex::encode(Sha256::digest(name)).split_at(16).0.to_owned())
 }
 
-/// The lock's name for this run.
+/// Returns this run's lock holder ID.
 fn holder_id(context: &Context<'_>) -> String {
     named(&context.id)
 }

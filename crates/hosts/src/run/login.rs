@@ -1,5 +1,5 @@
-//! How a host is reached by a playbook's own words: `remote_user`, `port`, `become`, and connection
-//! variables of plays, tasks and `set_fact`.
+//! Applies a playbook's connection settings: `remote_user`, `port`, `become`, and connection
+//! variables from plays, tasks and `set_fact`.
 
 use serde_json::Value as Json;
 
@@ -13,7 +13,7 @@ use crate::playbook::{Inherited, Layer, Play};
 use crate::template::{Engine, TemplateError, Var, Vars};
 
 impl Run<'_> {
-    /// The hosts at `places` are reached as `play` says from now on.
+    /// Switches the hosts at the indices `places` to the connection settings of `play`.
     pub(super) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, places: &[usize]) {
         let scope = self.scope(vars);
         for &place in places {
@@ -23,7 +23,8 @@ impl Run<'_> {
         }
     }
 
-    /// The hosts at `places` are reached as `step` says from now on, unless it runs elsewhere.
+    /// Switches the hosts at the indices `places` to the connection settings of `step`, unless it
+    /// runs elsewhere.
     pub(super) fn log_in_for_task(&mut self, step: &TaskStep, vars: &PlayVars, places: &[usize]) {
         let said = &step.inherited;
         let is_local = said.connection.as_ref().is_some_and(|it| it.text.ends_with("local"));
@@ -39,7 +40,8 @@ impl Run<'_> {
     }
 }
 
-/// The connection variables that are not the inventory's. As in Ansible, a variable wins over a keyword.
+/// Returns the connection variables that differ from the inventory's. As in Ansible, a variable
+/// overrides a keyword.
 fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> Layer {
     let text = |said| keywords::text(engine, said, vars).ok().flatten();
     let port = keywords::said(engine, said.port.as_ref(), 0, vars).ok().filter(|port| *port > 0);
@@ -62,7 +64,7 @@ fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> La
         let is =
             |text: &str| matches!(var, Var::Plain(value) | Var::Template(value) if value == text);
         let is_old = match (name, host.vars.get(name)) {
-            // They choose between the sessions of one login.
+            // These only select among the sessions of one login.
             ("ansible_become" | "ansible_become_user", _) => true,
             ("ansible_host", None) => is(&host.name),
             ("ansible_connection", None) => is("ssh"),
@@ -70,7 +72,7 @@ fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> La
         };
         if !is_old {
             let value = engine.evaluate(&Json::String(format!("{{{{ {name} }}}}")), vars);
-            // What cannot be rendered is told of when somebody connects with it.
+            // A value that cannot be rendered is reported when it is used to connect.
             let var = value.map_or_else(|_| var.clone(), |it| Var::data(it.value, it.secret));
             login.insert(name.to_owned(), var);
         }
@@ -78,8 +80,8 @@ fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> La
     login
 }
 
-/// The user that tasks run as; `None` is who logs in. Variables win over keywords here, too, but where
-/// the task is another host's only the inventory's count.
+/// Returns the user that tasks run as, or `None` for the login user. Variables override keywords
+/// here too, but for a task delegated from another host only inventory variables apply.
 pub(super) fn user(
     engine: &Engine,
     host: &FleetHost,

@@ -1,22 +1,22 @@
-//! Takes secrets out of texts on their way to a person or a file, and control characters out of
-//! what hosts say. The second line of defence: the first is that secrets have a type.
+//! Removes secrets from text that is displayed or written to a file, and control characters from
+//! host output. This is the second line of defense. The first is that secrets have their own type.
 
 use crate::secret::{MASK, Secret};
 
-/// Shorter secrets are not looked for: they would mask half of every text.
+/// The minimum length of a secret to mask. Shorter ones would match too much ordinary text.
 const LENGTH_MIN: usize = 6;
 
-/// Longest text that is passed on, in characters.
+/// The maximum length of text to pass on, in characters.
 const TEXT_CHARS_MAX: usize = 64 * 1024;
 
-/// Knows the secrets of a run.
+/// Masks the secrets of a run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Masker {
     secrets: Vec<Secret>,
 }
 
 impl Masker {
-    /// Learns a secret.
+    /// Registers a secret to mask.
     pub(super) fn learn(&mut self, secret: &Secret) {
         if secret.expose().len() >= LENGTH_MIN && !self.secrets.contains(secret) {
             self.secrets.push(secret.clone());
@@ -24,7 +24,7 @@ impl Masker {
         }
     }
 
-    /// `text` without secrets and control characters.
+    /// Returns `text` with secrets masked and control characters removed.
     pub(super) fn text(&self, text: &str) -> String {
         let mut text = strip(text);
         for secret in &self.secrets {
@@ -36,12 +36,12 @@ impl Masker {
     }
 }
 
-/// Without control characters but line breaks and tabs, and not longer than a person can read.
+/// Removes control characters other than line breaks and tabs, and truncates overlong text.
 fn strip(text: &str) -> String {
     let mut plain: String = text
         .chars()
         .filter(|each| !each.is_control() || matches!(each, '\n' | '\t'))
-        // Right-to-left overrides make a text look like another.
+        // Bidirectional overrides can disguise text.
         .filter(|each| !matches!(each, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
         .take(TEXT_CHARS_MAX)
         .collect();

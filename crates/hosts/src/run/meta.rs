@@ -1,4 +1,4 @@
-//! `meta`: what a playbook asks of the run itself.
+//! Implements `meta` tasks, which control the run itself.
 
 use serde_json::Value as Json;
 
@@ -9,7 +9,7 @@ use crate::playbook::Layer;
 use crate::playbook::program::{Flow, Program, TaskStep};
 
 impl Run<'_> {
-    /// Does what `step` asks for, on the hosts whose conditions hold.
+    /// Performs the action of `step` on the hosts whose conditions hold.
     pub(super) async fn meta(
         &mut self,
         playing: &mut Playing<'_>,
@@ -47,9 +47,9 @@ impl Run<'_> {
             "clear_facts" => each(&chosen, &|host| host.clear_facts()),
             "clear_host_errors" => each(&chosen, &|host| host.flow = Flow::default()),
             "reset_connection" => each(&chosen, &|host| host.log_out()),
-            // The inventory is read with each run.
+            // The inventory is read on every run.
             "noop" | "refresh_inventory" => {}
-            // Its argument is checked by the module, which says what is possible.
+            // The module validates the argument and lists the supported actions.
             _ => self.task(playing, program, step, wave, false).await?,
         }
         Ok(())

@@ -1,12 +1,12 @@
-//! Effects of the control half: gather, execute, lock, journal, events.
+//! The playbook runner: observation, execution, locking, the journal and events.
 //!
-//! A run looks at all hosts first (two round trips each: what machine it is, then all reads of all
-//! tasks), decides what each server must do, and walks the playbook task by task: plan at all hosts
-//! of the wave, check the whole for safety, act. What was observed is used until a change makes it
-//! stale; a run that changes nothing asks no more. Truth is on the hosts: a run that died is run
-//! again.
+//! A run first observes all hosts in two round trips each: one for facts, and one for the reads of
+//! all tasks. It then decides what each server must do and executes the playbook task by task: plan
+//! on all hosts of the wave, check the combined plan for safety, and apply it. Observations are
+//! reused until a change makes them stale, so a run that changes nothing needs no further requests.
+//! The hosts are the source of truth, so a run that died is simply run again.
 //!
-//! [`execute`] is the engine; it reaches hosts only through a [`Connector`].
+//! [`execute`] is the entry point. It reaches hosts only through a [`Connector`].
 
 mod about;
 pub mod address;
@@ -107,23 +107,23 @@ use crate::playbook::program::{Program, TaskStep};
 use crate::playbook::{Inherited, Layer, Playbook, Setting};
 use crate::template::Var;
 
-/// The Ansible whose playbooks mean the same here.
+/// The Ansible version whose playbook semantics are implemented.
 const ANSIBLE_VERSION: &str = "2.19.0";
 
-/// What a run came to.
+/// The outcome of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunSummary {
     /// Hosts on which a task failed.
     pub failed: Vec<String>,
     /// Hosts that could not be reached, or were lost.
     pub unreachable: Vec<String>,
-    /// Something was changed, or would be in a check.
+    /// Whether anything was changed, or would have been in check mode.
     pub changed: bool,
-    /// The most round trips that one host took.
+    /// The highest number of round trips to any one host.
     pub round_trips_max: u64,
 }
 
-/// What is run, and where the tools for it are.
+/// The inputs of a run.
 pub struct Job<'a> {
     /// The playbook's name, for example `site.yml`.
     pub playbook: &'a str,
@@ -131,45 +131,45 @@ pub struct Job<'a> {
     pub library: Library,
     /// The hosts.
     pub fleet: Fleet,
-    /// How.
+    /// The run's options.
     pub options: Options,
-    /// Opens sessions.
+    /// The connector that opens sessions.
     pub connector: &'a dyn Connector,
-    /// The run's own name, unique; also the lock's.
+    /// The run's unique ID, which also identifies it in the lock.
     pub id: String,
-    /// When it began, for names of what is set aside: digits only.
+    /// The start time as a string of digits, used in the names of backups.
     pub stamp: String,
-    /// Events are also written there.
+    /// The journal to which events are also written.
     pub journal: Option<Journal>,
-    /// Set when a person wants it to stop.
+    /// A flag that is set when the user interrupts the run.
     pub interrupted: Arc<AtomicBool>,
 }
 
-/// A run while it goes on.
+/// The state of a run in progress.
 struct Run<'a> {
     context: Rc<Context<'a>>,
     fleet: Held<Fleet>,
     hosts: Vec<HostRun>,
     cluster: Held<ClusterState>,
-    /// Variables of hosts.
+    /// The cache of host variables.
     kept: RefCell<Kept>,
     lock: Lock,
     /// Names of the hosts inside `--limit`.
     limit: BTreeSet<String>,
     own_vars: Arc<BTreeMap<String, Var>>,
-    /// What persons answered, by the place of the play that asks.
+    /// The user's answers to prompts, keyed by the location of the play that asks.
     answers: BTreeMap<String, Arc<Layer>>,
-    /// How many servers there are.
+    /// The number of servers.
     servers: usize,
     plays_left: Vec<String>,
     /// The task of `--start-at-task`, until it is reached.
     start_at: Option<String>,
     changed: bool,
-    /// Some task puts K3s on a host.
+    /// Whether any task installs K3s on a host.
     installs: bool,
 }
 
-/// What Ansible tells a playbook of how it was called.
+/// Returns the Ansible variables that describe how the playbook was invoked.
 fn options_as_vars(options: &Options) -> BTreeMap<String, Var> {
     let all = vec!["all".to_owned()];
     let tags = if options.tags.is_empty() { &all } else { &options.tags };
@@ -197,7 +197,7 @@ fn options_as_vars(options: &Options) -> BTreeMap<String, Var> {
     vars
 }
 
-/// An engine whose templates include those of `library`.
+/// Creates a template engine that can include the templates of `library`.
 fn engine(library: &Library) -> crate::template::Engine {
     let templates = library.clone();
     crate::template::Engine::with_loader(move |name| {
@@ -208,13 +208,14 @@ fn engine(library: &Library) -> crate::template::Engine {
 /// Runs a playbook on hosts.
 ///
 /// # Errors
-/// The playbook is wrong, a safety check refuses, the lock is held, or a person interrupts. Hosts
-/// that fail or cannot be reached are no error of the run: they are in the summary.
+/// Returns an error if the playbook is invalid, a safety check fails, the lock is held or the user
+/// interrupts the run. Failed and unreachable hosts are not errors, and are listed in the summary
+/// instead.
 pub fn execute<'a>(
     job: Job<'a>,
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
-    // Boxed, so that the engine is compiled here and not by who awaits it.
+    // The future is boxed so that the engine is compiled in this crate, not in the caller's.
     Box::pin(run(job, sink))
 }
 
@@ -262,7 +263,7 @@ impl<'a> Run<'a> {
             hosts.push(HostRun::implicit(fleet.distribution));
         }
         let cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
-            .map_err(|error| bad(format!("the token: {error}")))?;
+            .map_err(|error| bad(format!("invalid token: {error}")))?;
         let mut masker = mask::Masker::default();
         masker.learn(cluster.secret());
         let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
@@ -274,7 +275,7 @@ impl<'a> Run<'a> {
         let library = job.library;
         for host in &mut hosts {
             host.is_played = ones_own && host.fleet.role != Some(Role::Server);
-            // Verbs work on what is root's: who logs in as another need not say it.
+            // Built-in commands manage root's files, so `become` is the default for them.
             host.fleet.become_ = host.fleet.become_.or((!ones_own).then_some(true));
         }
         let purpose = library.verb(job.playbook);
@@ -319,7 +320,7 @@ impl<'a> Run<'a> {
 
     async fn walk(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         self.ask_for_vars(playbook)?;
-        // What is wrong with the plays' hosts and files is found before any host is touched.
+        // Detect errors in the plays' hosts and files before contacting any host.
         for play in &playbook.plays {
             self.hosts_of(play)?;
             self.play_vars(play, &[])?;
@@ -356,7 +357,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Notes where `playbook` works as root.
+    /// Records the hosts on which `playbook` works as root.
     fn note_becoming(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         let is_root = |said: &Inherited| {
             said.become_.as_ref().and_then(Setting::known) == Some(true)
@@ -368,7 +369,8 @@ impl<'a> Run<'a> {
                 .any(|step| is_root(&step.inherited) && step.inherited.delegate_to.is_none());
             let names: BTreeSet<String> = self.hosts_of(play)?.into_iter().collect();
             for host in &mut self.hosts {
-                // A server has the lock, and is looked at in the same way, also when it is not in the play.
+                // A server holds the lock and is observed in the same way, even if it is not in the
+                // play.
                 let is_in = host.witness || names.contains(host.name());
                 host.becomes |= is_in && is_root(&play.inherited);
                 host.has_root |= has_root && (is_in || !host.is_played);
@@ -377,7 +379,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Has the files hashed that `playbook` copies from here.
+    /// Starts hashing the local files that `playbook` copies.
     fn read_ahead(&self, playbook: &Playbook) {
         let copied = |step: &Arc<TaskStep>| {
             let args = &step.task.args;
@@ -394,7 +396,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Bootstrap or join, for every server; a finding that refuses ends the run.
+    /// Decides whether each server bootstraps or joins. A blocking finding ends the run.
     fn decide(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         let findings = match self.cluster.decide(&self.hosts) {
             Ok(()) => {
@@ -402,12 +404,12 @@ impl<'a> Run<'a> {
                 self.tell(plan.map_or(&[], |plan| &plan.warnings), false);
                 return Ok(());
             }
-            // Where nobody asks what a server must do, it does not matter.
+            // The decision does not matter if no task uses it.
             Err(_) if !self.brings_up(playbook) => return Ok(()),
             Err(findings) => findings,
         };
-        let mut failure = Failure::new(ExitCode::Refused, "it would not be safe to go on");
-        // Where no server can be reached at all, that is what has to be mended.
+        let mut failure = Failure::new(ExitCode::Refused, "it is not safe to continue");
+        // If no server is reachable at all, report that as the problem to fix.
         let mut servers = self.hosts.iter().filter(|h| h.fleet.role == Some(Role::Server));
         let refusing = self.hosts.iter().any(|host| host.recap.failed > 0);
         if servers.all(|host| host.recap.unreachable > 0 || host.recap.failed > 0)
@@ -423,12 +425,12 @@ impl<'a> Run<'a> {
         Err(failure)
     }
 
-    /// Whether any task depends on the decision.
+    /// Returns whether any task depends on the bootstrap decision.
     fn brings_up(&self, playbook: &Playbook) -> bool {
         self.speaks(playbook, "bootstrap")
     }
 
-    /// Whether any task speaks of the variable `word`.
+    /// Returns whether any task mentions the variable `word`.
     fn speaks(&self, playbook: &Playbook, word: &str) -> bool {
         playbook.plays.iter().any(|play| {
             serde_json::Value::Object(play.vars.clone()).to_string().contains(word)

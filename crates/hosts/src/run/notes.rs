@@ -1,40 +1,41 @@
-//! What a run keeps on a host for other runs: the operators' lock, and marks of handlers that are owed.
+//! The state that a run stores on a host for other runs: the operation lock and the markers of
+//! pending handlers.
 
 use super::context::Context;
 use super::host::HostRun;
 use crate::protocol::{LockHolder, Observed, Read};
 
-/// Where root's lock is, under the host's root.
+/// The path of root's lock, relative to the host's root directory.
 pub(super) const LOCK: &str = "/run/k3sup-rs/lock";
 
-/// Where root's marks are.
+/// The directory of root's handler markers.
 const MARKS: &str = "/var/lib/k3sup-rs/pending";
 
-/// Where another user has both, under its home.
+/// The directory that holds another user's lock and markers, relative to that user's home.
 const PRIVATE: &str = "/.local/state/k3sup-rs";
 
-/// Longest lock file that is looked at, in bytes.
+/// The maximum size of a lock file to read, in bytes.
 pub(super) const HOLDER_BYTES_MAX: u64 = 4096;
 
-/// Where they are on one host, and what other runs had left there.
+/// The locations of the lock and markers on a host, and what other runs left there.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// The lock's file; empty until the host was looked at.
+    /// The path of the lock file, which is empty until the host has been observed.
     pub(super) lock: String,
-    /// The directory of marks.
+    /// The directory of handler markers.
     pub(super) directory: String,
     pub(super) holder: Option<LockHolder>,
-    /// Names of the marks' files.
+    /// The file names of the markers.
     pub(super) marks: Vec<String>,
 }
 
 impl Notes {
-    /// Whether it is known where they are.
+    /// Returns whether the locations have been determined.
     pub(super) fn is_placed(&self) -> bool {
         !self.lock.is_empty()
     }
 
-    /// What is read to know them.
+    /// Returns the reads that fetch the markers and the lock.
     pub(super) fn reads(&self) -> Vec<Read> {
         vec![
             Read::Directory { path: self.directory.clone() },
@@ -44,7 +45,7 @@ impl Notes {
 }
 
 impl HostRun {
-    /// Decides where they are, by the facts that were just read.
+    /// Determines the locations of the lock and markers from the facts that were just read.
     pub(super) fn place_notes(&mut self) {
         let Some(facts) = self.facts() else { return };
         let is_roots = facts.is_root || self.writes_as().is_some_and(|user| user == "root");
@@ -56,8 +57,8 @@ impl HostRun {
         };
     }
 
-    /// Before the first change: takes in what other runs left. It costs no round trip where it was read
-    /// with all else.
+    /// Loads the lock and markers that other runs left, before the first change. This needs no
+    /// round trip if they were part of the initial reads.
     pub(super) async fn read_notes(&mut self, context: &Context<'_>) {
         if self.out || !self.notes.is_placed() {
             return;
@@ -67,7 +68,7 @@ impl HostRun {
             reads.iter().filter_map(|read| self.world.peek(read).cloned()).collect();
         self.forget_reads(&reads);
         if seen.len() < reads.len() {
-            // Who cannot read them learns why when the lock is taken.
+            // A read error is reported later, when the lock is acquired.
             let answers = self.looks(context, self.writes_as().as_deref(), reads).await;
             seen = answers.into_iter().flatten().flatten().collect();
         }

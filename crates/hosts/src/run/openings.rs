@@ -1,5 +1,6 @@
-//! What the firewalls of servers and agents must let through, where `firewall` is set: the variable
-//! `openings`, a list of `SOURCE PORTS PROTOCOL`. Who knows how a firewall is told is playbooks/firewall.yml.
+//! Computes the firewall rules for servers and agents that have `firewall` set, as the variable
+//! `openings`: a list of `SOURCE PORTS PROTOCOL`. `playbooks/firewall.yml` applies them to the
+//! firewall.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,38 +14,38 @@ use crate::cluster::layout::{Distribution, Role};
 use crate::error::{ExitCode, Failure};
 use crate::template::{Engine, Var, Vars};
 
-/// Whether a host's firewall is opened by a run.
+/// Returns whether the run manages the host's firewall.
 pub(super) fn opens(engine: &Engine, vars: &Vars) -> bool {
     let said = engine.evaluate(&json!("{{ firewall | default(false) | bool }}"), vars);
     said.is_ok_and(|said| said.value == Json::Bool(true))
 }
 
-/// One host as the others see it.
+/// A host as other hosts see it.
 struct Neighbour {
     name: String,
     role: Role,
     address: String,
 }
 
-/// Of whom a host's firewall is.
+/// The host whose firewall rules are computed.
 struct Own<'a> {
     name: &'a str,
     role: Role,
-    /// Port on which a server's supervisor is reached.
+    /// The port of a server's supervisor.
     port: u16,
-    /// Ports that all nodes reach, by what K3s's settings say.
+    /// Additional ports that all nodes need, according to K3s's settings.
     more: Vec<Need>,
-    /// Ports that everybody reaches.
+    /// The ports that are open to any source.
     open: Vec<String>,
-    /// Networks from which everything comes in.
+    /// The networks from which all traffic is allowed.
     networks: Vec<String>,
 }
 
 impl Run<'_> {
-    /// Gives each host whose firewall shall be opened the variable `openings`.
+    /// Sets the variable `openings` on each host whose firewall is managed.
     ///
     /// # Errors
-    /// `firewall_open` is no list of ports.
+    /// Returns an error if `firewall_open` is not a list of ports.
     pub(super) fn prepare_openings(&mut self) -> Result<(), Failure> {
         let says = |vars: &Vars| vars.get("firewall").is_some();
         if !self.fleet.extra.contains_key("firewall")
@@ -57,7 +58,8 @@ impl Run<'_> {
         let neighbour = |host: &super::fleet::FleetHost| {
             let address = places.get(&host.name).map(|place| place.node_ip.clone());
             let address = address.unwrap_or_else(|| said_address(engine, &host.name, &host.vars));
-            // A firewall knows addresses only; who has just a name here is let in when it was looked at.
+            // Firewall rules need IP addresses. A host that has only a name here is admitted once
+            // it has been observed.
             address.parse::<std::net::IpAddr>().ok()?;
             Some(Neighbour { name: host.name.clone(), role: host.role?, address })
         };
@@ -110,7 +112,7 @@ impl<'a> Own<'a> {
         let open = list(&format!("firewall_open | default('{default}')"))?;
         if let Some(wrong) = open.iter().find(|port| !is_port(port)) {
             return Err(format!(
-                "`firewall_open`: `{wrong}` is no port such as 443/tcp or 30000-32767/tcp"
+                "`firewall_open`: `{wrong}` is not a port such as 443/tcp or 30000-32767/tcp"
             ));
         }
         let (mut more, mut networks) = (Vec::new(), Vec::new());
@@ -157,14 +159,14 @@ impl<'a> Own<'a> {
     }
 }
 
-/// The words of a text with commas, or of one value.
+/// Splits a comma-separated string, or a single value, into words.
 fn words(value: &Json) -> Vec<String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
     words.map(str::to_owned).collect()
 }
 
-/// Whether `text` is a port or a range of them with its protocol.
+/// Returns whether `text` is a port or port range with its protocol.
 fn is_port(text: &str) -> bool {
     let Some((ports, "tcp" | "udp")) = text.split_once('/') else { return false };
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));

@@ -1,6 +1,6 @@
-//! Who runs this: the person, the machine and the process, for locks and journals.
+//! Identifies the operator (user, machine and process) for locks and journals.
 
-/// The person, the machine and the process: `ada@laptop pid 4711`.
+/// Returns the user, machine and process, for example `ada@laptop pid 4711`.
 pub fn owner() -> String {
     let person = ["SUDO_USER", "USER", "LOGNAME"]
         .iter()
@@ -9,7 +9,7 @@ pub fn owner() -> String {
     format!("{person}@{} pid {}", machine(), std::process::id())
 }
 
-/// The machine's name.
+/// Returns the control node's host name.
 pub(crate) fn machine() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -1,5 +1,5 @@
-//! Handlers that a host is owed survive a run that dies: each is a mark on the host, made in the
-//! same request as the change that notified it, and removed when the handler has run.
+//! Makes pending handlers survive a run that dies. Each one is a marker file on the host, created
+//! in the same request as the change that notified it and removed once the handler has run.
 
 use sha2::{Digest, Sha256};
 
@@ -13,8 +13,8 @@ fn path(host: &HostRun, name: &str) -> String {
     format!("{}/{}", host.notes.directory, file_name(host, name))
 }
 
-/// A handler's name as a file's: letters and digits, all else as `_`. Other playbooks may have handlers
-/// of the same name: behind it is whose it is.
+/// Converts a handler's name to a file name, replacing everything but letters and digits with `_`.
+/// A suffix identifies the play, because other playbooks may have handlers with the same name.
 fn file_name(host: &HostRun, name: &str) -> String {
     let plain: String =
         name.chars().map(|each| if each.is_ascii_alphanumeric() { each } else { '_' }).collect();
@@ -27,8 +27,9 @@ fn file_name(host: &HostRun, name: &str) -> String {
     }
 }
 
-/// Marks for the handlers `names`, as far as they are not there; all of them when it is not known `again`
-/// which are. They are for the request of `user`, or made at once where they are another user's.
+/// Returns the changes that create missing markers for the handlers `names`, or all of them if
+/// `again` is set because their state is unknown. The changes are meant for the request of `user`.
+/// Markers that belong to another user are created immediately instead.
 pub(super) async fn owe(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -43,7 +44,7 @@ pub(super) async fn owe(
     }
     let answers = host.insist(context, writer.as_deref(), changes).await?;
     if let Some(error) = answers.into_iter().find_map(Result::err) {
-        context.warn(format!("{}: cannot make a mark of a handler: {error}", host.name()));
+        context.warn(format!("{}: cannot create the marker for a pending handler: {error}", host.name()));
     }
     Ok(Vec::new())
 }
@@ -77,7 +78,7 @@ fn marks(host: &mut HostRun, names: &[String], again: bool) -> Vec<Change> {
     changes
 }
 
-/// At the beginning of a play: what an earlier run left undone.
+/// Notifies the handlers that an earlier run left pending. Called at the start of a play.
 pub(super) fn recall(host: &mut HostRun, handlers: &Program) {
     let known = handlers.tasks().flat_map(|step| {
         let name = &step.task.name;
@@ -92,7 +93,7 @@ pub(super) fn recall(host: &mut HostRun, handlers: &Program) {
     }
 }
 
-/// The handlers have run: the marks go.
+/// Removes the markers after the handlers have run.
 pub(super) async fn settle(context: &Context<'_>, host: &mut HostRun) -> Result<(), RemoteError> {
     let names = std::mem::take(&mut host.owed);
     let gone: Vec<String> = names.iter().map(|name| file_name(host, name)).collect();
@@ -105,7 +106,7 @@ pub(super) async fn settle(context: &Context<'_>, host: &mut HostRun) -> Result<
     let user = host.writes_as();
     let answers = host.insist(context, user.as_deref(), changes).await?;
     if let Some(error) = answers.into_iter().find_map(Result::err) {
-        context.warn(format!("{}: cannot remove a mark of a handler: {error}", host.name()));
+        context.warn(format!("{}: cannot remove the marker for a pending handler: {error}", host.name()));
     }
     Ok(())
 }

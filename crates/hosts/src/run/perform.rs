@@ -1,4 +1,4 @@
-//! A job on its target: plan it, and carry the plan out.
+//! Plans a job on its target host and executes the plan.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::protocol::{Change, Done, HostError, HostErrorKind};
 use crate::remote::RemoteError;
 use crate::template::Var;
 
-/// Most times a module may ask for more observations before it has a plan.
+/// The maximum number of times that a module may request more observations before producing a plan.
 const ASK_TIMES_MAX: usize = 8;
 
 /// Plans every item of `job` that does not depend on what an earlier item changes.
@@ -66,7 +66,7 @@ async fn plan_item(
     if matches!(spec.name, "setup" | "gather_facts") {
         host.gather(context, user).await?;
     }
-    // A module that asks for nothing needs no connection, whoever runs it.
+    // A module that requests no observations needs no connection, regardless of the user.
     let asks =
         || matches!(modules::plan(spec, &input, &World::default()), Err(PlanError::Missing(_)));
     if !host.was_seen_by(user) && asks() {
@@ -82,13 +82,13 @@ async fn plan_item(
             Err(PlanError::Failed(why)) => {
                 let reads = (spec.observe)(&input.args);
                 let hit = |change| reads.iter().any(|read| affects(change, read));
-                // In a check, what an earlier task would have made is not there.
+                // In check mode, whatever an earlier task would have created does not exist.
                 if host.predicted.iter().any(hit) {
                     let why = format!("known after earlier changes: {why}");
                     item.stage = Stage::Ended(Box::new(Outcome::new(Status::Unknown, why)));
                     return Ok(());
                 }
-                // A result like any other: `failed_when` and `until` have their say.
+                // Treat this as an ordinary result, to which `failed_when` and `until` apply.
                 ModulePlan { failed: Some(why), ..ModulePlan::default() }
             }
         };
@@ -98,12 +98,12 @@ async fn plan_item(
         item.stage = Stage::Planned(input, Box::new(planned));
         return Ok(());
     }
-    let why = "the module asks for more and more observations";
+    let why = "the module keeps requesting more observations";
     item.stage = Stage::Ended(Box::new(Outcome::failed(why)));
     Ok(())
 }
 
-/// Gives the commands of `plan` what `async` and `timeout` say.
+/// Applies `async` and `timeout` to the commands of `plan`.
 fn limit(context: &Context<'_>, said: &Keywords, plan: &mut ModulePlan) {
     if let (Some(seconds), [Change::Run(command)]) = (said.background, plan.changes.as_mut_slice())
     {
@@ -119,7 +119,7 @@ fn limit(context: &Context<'_>, said: &Keywords, plan: &mut ModulePlan) {
     }
 }
 
-/// Carries out what is planned and plans what is left, item by item.
+/// Executes the planned items and plans the remaining ones, item by item.
 pub(super) async fn carry_out(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -173,8 +173,8 @@ fn ask_again(context: &Context<'_>, step: &TaskStep, before: &Item, item: &mut I
     }
 }
 
-/// How many items from `start` on can be sent in one request: those that are planned, change
-/// something and wait for nothing.
+/// Returns how many items from `start` can be sent in one request: those that are planned, make a
+/// change and wait for nothing.
 fn together(items: &[Item], start: usize) -> usize {
     let simple = |item: &&Item| match &item.stage {
         Stage::Planned(_, planned) => planned.changes() && planned.wait.is_none(),
@@ -214,7 +214,7 @@ async fn several(
         let own = answers.get(from.min(answers.len())..to.min(answers.len())).unwrap_or_default();
         let first_error = answers.iter().take(from).any(Result::is_err);
         if first_error {
-            // Nothing of this one was tried: it has a request of its own now.
+            // This item was not attempted, so it gets its own request.
             one(context, host, user, item, step, None).await?;
             continue;
         }
@@ -225,7 +225,8 @@ async fn several(
     Ok(())
 }
 
-/// One item, with all its tries. `cut` is what was under way when the link was cut.
+/// Runs one item with all of its retries. `cut` is the plan that was in flight when the connection
+/// was lost.
 async fn one(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -318,7 +319,7 @@ async fn one(
                 outcome.message = Some("`until` is still not true".to_owned());
             }
             if again && item.said.retries > 0 {
-                // As Ansible counts when it gives up.
+                // Match the attempt count that Ansible reports when it gives up.
                 outcome.result.insert("attempts".to_owned(), item.said.retries.into());
                 outcome.result.insert("failed".to_owned(), true.into());
             }
@@ -335,7 +336,8 @@ async fn one(
     }
 }
 
-/// Whether another try may help: `until` is not true yet, or without one the try failed.
+/// Returns whether to retry: `until` is not yet true or, if there is no `until`, the attempt
+/// failed.
 fn try_again(context: &Context<'_>, step: &TaskStep, item: &Item, outcome: &Outcome) -> bool {
     if step.task.until.is_empty() {
         return outcome.status == Status::Failed;
@@ -343,7 +345,7 @@ fn try_again(context: &Context<'_>, step: &TaskStep, item: &Item, outcome: &Outc
     !hold(context, step, item, outcome, &step.task.until)
 }
 
-/// Whether all `conditions` are true after `outcome`.
+/// Returns whether all `conditions` are true after `outcome`.
 fn hold(
     context: &Context<'_>,
     step: &TaskStep,
@@ -355,7 +357,7 @@ fn hold(
     conditions.iter().all(|text| context.engine.condition(&text.text, &vars).unwrap_or(false))
 }
 
-/// What the answers to a plan's changes come to.
+/// Derives an item's outcome from the results of its plan's changes.
 fn settle(
     context: &Context<'_>,
     step: &TaskStep,
@@ -387,7 +389,7 @@ fn settle(
         if item.said.background.is_none() || planned.plan.result.get("ansible_job_id").is_none() {
             let before = outcome.result.remove("changed");
             (step.task.module.conclude)(input, &mut outcome.result, &done);
-            // The module's own word counts, if it has one.
+            // The module's own `changed` value takes precedence, if it sets one.
             match outcome.result.get("changed").and_then(Json::as_bool) {
                 Some(true) => outcome.status = Status::Changed,
                 Some(false) => outcome.status = Status::Ok,
@@ -406,7 +408,8 @@ fn settle(
     judge(context, step, &item.vars, outcome)
 }
 
-/// What Ansible says of a program that does not start: playbooks ask `rc` whether it is installed.
+/// Returns Ansible's result fields for a program that cannot be started. Playbooks check `rc` to
+/// see whether a program is installed.
 fn not_started(error: &HostError) -> [(String, Json); 5] {
     let errno = if error.kind == HostErrorKind::Permission { 13 } else { 2 };
     let (text, lines) = (json!(""), json!([]));
@@ -420,7 +423,7 @@ fn not_started(error: &HostError) -> [(String, Json); 5] {
     .map(|(key, value)| (key.to_owned(), value.clone()))
 }
 
-/// What a plan alone says.
+/// Derives an outcome from the plan alone.
 pub(super) fn outcome_of(planned: &PlannedTask, changed: bool) -> Outcome {
     let plan = &planned.plan;
     let changed = changed || plan.result.get("changed") == Some(&Json::Bool(true));
@@ -446,7 +449,7 @@ pub(super) fn outcome_of(planned: &PlannedTask, changed: bool) -> Outcome {
     outcome
 }
 
-/// What `debug` says: a text as it is, anything else as JSON.
+/// Formats the output of `debug`: a string as it is, and anything else as JSON.
 fn spoken(result: &serde_json::Map<String, Json>) -> String {
     match result.iter().next() {
         Some((key, Json::String(text))) if key == "msg" => text.clone(),
@@ -467,7 +470,7 @@ fn facts(input: &Input, planned: &PlannedTask) -> Option<std::collections::BTree
     Some(allowed.map(var).collect())
 }
 
-/// Facts that a module gives back with its result.
+/// Returns the facts in a module's result.
 fn found_facts(outcome: &Outcome) -> std::collections::BTreeMap<String, Var> {
     let facts = outcome.result.get("ansible_facts").and_then(Json::as_object);
     let var = |(name, value): (&String, &Json)| (name.clone(), Var::Plain(value.clone()));
@@ -483,7 +486,7 @@ fn failure(outcome: &Outcome) -> String {
     }
 }
 
-/// In a check: what the plan says, without anything sent.
+/// Predicts an item's outcome from its plan in check mode, without sending anything.
 pub(super) fn foretell(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -499,7 +502,7 @@ pub(super) fn foretell(
     if !context.options.check && is_command && !is_bound {
         outcome.status = Status::Skipped;
     } else if !context.options.check && planned.changes() {
-        // This task alone is a check: the next ones run, and ask for its result.
+        // Only this task is in check mode. Later tasks really run and may use its result.
         outcome = judge(context, step, &item.vars, outcome);
     } else if planned.changes() {
         outcome.message = Some(format!("would {}", planned.actions.join(", ")));
@@ -524,7 +527,7 @@ pub(super) fn foretell(
     item.stage = Stage::Ended(Box::new(outcome));
 }
 
-/// The service that a plan acts on.
+/// Returns the service that a plan acts on.
 fn service_of(planned: &PlannedTask) -> Option<&str> {
     planned.plan.changes.iter().find_map(|change| match change {
         Change::Service { name, .. } => Some(name.as_str()),

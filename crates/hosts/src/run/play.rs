@@ -1,4 +1,4 @@
-//! Walks a play: waves of hosts, tasks in step, handlers at the end.
+//! Executes a play: waves of hosts, tasks in lockstep, and handlers at the end.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -15,31 +15,31 @@ use crate::playbook::program::{Flow, Program, Step};
 use crate::playbook::{Opened, Order, Play};
 use crate::template::Vars;
 
-/// How a play ended for all.
+/// The overall outcome of a play.
 pub(super) enum PlayEnd {
-    /// The next play may begin.
+    /// The next play can start.
     GoOn,
-    /// So many failed that the run ends.
+    /// So many hosts failed that the run ends.
     Stop,
 }
 
-/// A play while it goes on.
+/// The state of a play in progress.
 pub(super) struct Playing<'a> {
     pub(super) play: &'a Play,
     pub(super) vars: PlayVars,
-    /// Its handlers, those that came with includes at the end.
+    /// The play's handlers, followed by those added by includes.
     pub(super) handlers: Program,
-    /// Roles that others need and that ran, with what they were given.
+    /// The role dependencies that have already run, with their parameters.
     pub(super) done: Vec<String>,
-    /// `meta: end_play`: no more hosts have their turn.
+    /// Whether `meta: end_play` has ended the play for the remaining hosts.
     pub(super) is_over: bool,
 }
 
 impl Playing<'_> {
-    /// Takes in what an include brought for the rest of the play.
+    /// Adds the handlers and role variables of an include to the rest of the play.
     pub(super) fn gain(&mut self, opened: &Opened) {
         let more = Program::handlers(self.play, &opened.handlers);
-        // An include in a loop brings the same ones each time.
+        // An include in a loop brings the same handlers each time.
         let known = |step: &Step| match step {
             Step::Task(new) => self.handlers.tasks().any(|old| old.task.mark == new.task.mark),
             Step::Flush => true,
@@ -54,7 +54,7 @@ impl Playing<'_> {
 }
 
 impl Run<'_> {
-    /// Runs `play` on those of its hosts that are left.
+    /// Runs `play` on those of its hosts that are still in the run.
     pub(super) async fn play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
         let mut hosts: Vec<usize> = self.left(&self.hosts_of(play)?);
         if hosts.is_empty() {
@@ -102,7 +102,8 @@ impl Run<'_> {
             self.context.emit(&Event::Play { name, hosts: names });
             self.tell_facts(&playing, &wave);
             let mut program = Program::of(play);
-            // What servers do is checked for all of them at once, so they go step by step.
+            // Changes to servers are checked for all of them together, so servers must run in
+            // lockstep.
             let is_free = play.free && self.start_at.is_none();
             if is_free && self.servers == 0 && !self.context.options.check {
                 self.free(&mut playing, &program, &wave).await?;
@@ -119,7 +120,7 @@ impl Run<'_> {
         Ok(PlayEnd::GoOn)
     }
 
-    /// Ansible counts it as a task that facts were gathered.
+    /// Reports fact gathering as a task, as Ansible does.
     fn tell_facts(&mut self, playing: &Playing<'_>, wave: &[usize]) {
         if !self.gathers(playing.play, &playing.vars) {
             return;
@@ -134,7 +135,7 @@ impl Run<'_> {
         }
     }
 
-    /// Walks `program`, which grows by what its tasks include.
+    /// Executes `program`, which grows as its tasks include others.
     pub(super) fn steps<'s>(
         &'s mut self,
         playing: &'s mut Playing<'_>,
@@ -172,7 +173,7 @@ impl Run<'_> {
         .boxed_local()
     }
 
-    /// Takes `step`, whose place in `program` is before `next`.
+    /// Executes `step`, which precedes index `next` in `program`.
     pub(super) async fn step(
         &mut self,
         playing: &mut Playing<'_>,
@@ -199,7 +200,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Whether something is left for hosts that failed: an `always`, or handlers that are forced.
+    /// Returns whether failed hosts still have work to do: an `always` section or forced handlers.
     fn owes(&self, playing: &Playing<'_>, program: &Program, next: usize, wave: &[usize]) -> bool {
         let hosts: Vec<_> =
             wave.iter().filter_map(|place| self.hosts.get(*place)).filter(|it| !it.out).collect();
@@ -210,7 +211,7 @@ impl Run<'_> {
         })
     }
 
-    /// Whether so many hosts of `wave` failed that the run ends for all.
+    /// Returns whether so many hosts of `wave` failed that the whole run ends.
     pub(super) fn too_many(&self, playing: &Playing<'_>, wave: &[usize]) -> bool {
         let Some(most) = &playing.play.max_fail_percentage else { return false };
         let failed = wave.iter().filter(|place| self.is_out(**place)).count();
@@ -220,7 +221,8 @@ impl Run<'_> {
         percent > keywords::said(&self.context.engine, Some(most), 100.0, &vars).unwrap_or(100.0)
     }
 
-    /// What is not done because the run was interrupted before step `next`.
+    /// Reports the steps left undone by an interruption before step `next`, and returns the
+    /// failure.
     pub(super) fn interrupted(&self, program: &Program, next: usize) -> Failure {
         let steps = program.steps.iter().skip(next).filter_map(|step| match step {
             Step::Task(step) => Some(step.task.name.clone()),
@@ -228,12 +230,12 @@ impl Run<'_> {
         });
         let later = self.plays_left.iter().map(|name| format!("play {name}"));
         self.context.emit(&Event::Undone { steps: steps.chain(later).collect() });
-        Failure::new(ExitCode::Interrupted, "interrupted; the step that was going on is done")
-            .hint("run the same command again: it looks, and does what is left")
+        Failure::new(ExitCode::Interrupted, "interrupted; the step in progress was completed")
+            .hint("run the same command again to complete the remaining steps")
     }
 
-    /// The places of those hosts of `names` that are not out. A playbook of one's own has them in the
-    /// order of its pattern, as in Ansible.
+    /// Returns the indices of the hosts in `names` that are still in the run. For a user-defined
+    /// playbook they are in pattern order, as in Ansible.
     pub(super) fn left(&self, names: &[String]) -> Vec<usize> {
         let left = self.hosts.iter().enumerate().filter(|(_, host)| !host.out);
         let left: HashMap<&str, usize> = left.map(|(place, host)| (host.name(), place)).collect();
@@ -245,7 +247,7 @@ impl Run<'_> {
         places
     }
 
-    /// Puts the hosts of `play` in the order that it wants.
+    /// Sorts the hosts of `play` according to its `order`.
     fn sort(&self, play: &Play, hosts: &mut [usize]) {
         let name = |place: &usize| self.hosts.get(*place).map(|host| host.name().to_owned());
         match play.order {
@@ -285,7 +287,7 @@ impl Run<'_> {
         }
     }
 
-    /// What is known of a play without a host.
+    /// Returns the variables of a play that do not depend on a host.
     pub(super) fn vars_of_play(&self, play: &PlayVars) -> Vars {
         let mut vars = Vars::new();
         for layer in play.defaults.iter().chain(&play.vars).chain(&play.roles) {

@@ -1,9 +1,9 @@
-//! Looks at hosts and lets the checks judge: before a run changes anything, and for the commands
-//! `preflight` and `doctor`.
+//! Surveys hosts and runs the checks, both before a run changes anything and for the `preflight`
+//! and `doctor` commands.
 //!
-//! A run looks only at hosts whose node is not ready, so that one that changes nothing asks no more
-//! than before; and only at fresh ones, which have no data yet, with what takes its time: every port
-//! from host to host, and the speed of disks.
+//! A run surveys only hosts whose node is not ready, so a run that changes nothing makes no extra
+//! requests. The slow checks (every host-to-host port, and disk speed) run only on new hosts that
+//! have no data yet.
 
 use super::Job;
 use super::Run;
@@ -18,21 +18,22 @@ use crate::error::Failure;
 use crate::playbook::Playbook;
 use crate::protocol::Observed;
 
-/// What is looked at for.
+/// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// To know whether a cluster can come up.
+    /// To check whether a cluster can be brought up.
     Preflight,
-    /// To know what is wrong with one.
+    /// To diagnose an existing cluster.
     Doctor,
 }
 
-/// Looks at all hosts of a job as closely as can be, changes nothing, and gives what the checks say of
-/// them and of the cluster. Servers outside of `--limit` are asked only what the cluster is.
-/// `inventory` is the inventory's path, for commands to do now.
+/// Surveys all hosts of a job in full, without changing anything, and returns the findings about
+/// them and the cluster. Servers outside `--limit` are only queried for the cluster's state.
+/// `inventory` is the inventory's path, used in suggested commands.
 ///
 /// # Errors
-/// The inventory or the token is wrong. Hosts that cannot be reached are findings.
+/// Returns an error if the inventory or the token is invalid. Unreachable hosts are reported as
+/// findings.
 pub async fn examine(
     job: Job<'_>,
     purpose: Purpose,
@@ -69,10 +70,10 @@ pub async fn examine(
 }
 
 impl Run<'_> {
-    /// Looks at the hosts where a node will be started.
+    /// Checks the hosts on which a node will be started.
     ///
     /// # Errors
-    /// All that would go wrong, each with its host.
+    /// Returns all problems found, each with its host.
     pub(super) async fn preflight(&mut self) -> Result<(), Failure> {
         let depths: Vec<Depth> = self.hosts.iter().map(|host| self.depth(host)).collect();
         let differences = self.differences();
@@ -87,14 +88,15 @@ impl Run<'_> {
             .filter(|(host, depth)| depth.basics || (depth.network && !host.out))
             .map(|(host, _)| host.name())
             .collect();
-        // A lab's hosts are one machine: what that is like is for `preflight` to tell, not for each run.
+        // All lab hosts share one machine. Its capacity is reported by `preflight`, not by every
+        // run.
         let is_lab = scene.hosts.iter().any(checks::HostSeen::is_lab);
         let of_machine = [Check::Processors, Check::Memory, Check::Disk];
         let counts = |found: &Finding| match &found.host {
             _ if is_lab && found.severity < Severity::Bad && of_machine.contains(&found.check) => {
                 false
             }
-            // What is wrong with the others is no reason not to bring up these.
+            // Problems on other hosts are no reason not to bring up these.
             Some(host) => looked_at.contains(&host.as_str()) && found.check != Check::Reach,
             None => found.check == Check::Settings,
         };
@@ -102,7 +104,7 @@ impl Run<'_> {
         self.judge(&findings)
     }
 
-    /// Warns of snapshots that were not taken, or are not where they should be.
+    /// Warns about snapshots that were not taken or are missing from their destination.
     pub(super) fn warn_of_snapshots(&self) {
         let told = self.best_view().into_iter().flat_map(|view| &view.snapshots);
         for warning in told.flat_map(SnapshotStanding::warnings) {
@@ -110,7 +112,7 @@ impl Run<'_> {
         }
     }
 
-    /// Warns of what can be lived with, and refuses the rest.
+    /// Warns about tolerable findings and fails on the rest.
     fn judge(&self, findings: &[Finding]) -> Result<(), Failure> {
         let force = self.context.options.force;
         let (stopping, rest): (Vec<&Finding>, Vec<&Finding>) =
@@ -121,7 +123,7 @@ impl Run<'_> {
         if stopping.is_empty() { Ok(()) } else { Err(checks::refusal(&stopping)) }
     }
 
-    /// How closely `host` is looked at.
+    /// Returns how thoroughly `host` is surveyed.
     fn depth(&self, host: &HostRun) -> Depth {
         if !self.starts(host) {
             return Depth::default();
@@ -131,9 +133,9 @@ impl Run<'_> {
             place.is_some_and(|place| !has_data(place, host)) && !self.context.options.check;
         let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
         let has_store = host.fleet.role == Some(Role::Server) && !self.cluster.external;
-        // Its firewall is opened before its node starts, and only then the network is what it will be.
+        // The firewall is opened just before the node starts, so the network cannot be tested yet.
         let is_closed = super::openings::opens(&self.context.engine, &host.fleet.vars);
-        // A lab's hosts have one disk, and it is what it is.
+        // Lab hosts share one disk, which the user cannot change.
         Depth {
             basics: true,
             network: is_fresh && !is_closed,
@@ -142,14 +144,14 @@ impl Run<'_> {
         }
     }
 
-    /// Whether a node will be started on `host`, as far as that is known.
+    /// Returns whether a node will be started on `host`, as far as is known.
     fn starts(&self, host: &HostRun) -> bool {
         let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
         has_node && !host.out && !host.witness && !self.cluster.is_ready(host.name())
     }
 }
 
-/// Whether `host`, whose node is at `place`, has data of one.
+/// Returns whether `host` has node data at `place`.
 fn has_data(place: &Place, host: &HostRun) -> bool {
     matches!(host.world.peek(&place.disk_read()), Some(Observed::Disk(Some(_))))
 }

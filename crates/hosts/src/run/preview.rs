@@ -1,7 +1,7 @@
-//! A template as a host would get it, without touching the host.
+//! Renders a template as a host would receive it, without contacting the host.
 //!
-//! What only the host knows is assumed: no data, systemd, Debian, the addresses of the inventory.
-//! Variables of the same name (`-e`) say otherwise.
+//! Facts that only the host knows are assumed: no data, systemd, Debian and the inventory's
+//! addresses. Variables with the same names (`-e`) override these assumptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,23 +21,23 @@ use crate::protocol::{Facts, Observed, Read};
 use crate::secret::Secret;
 use crate::template::{Engine, Var};
 
-/// What to show.
+/// A request to preview a template.
 #[derive(Clone, Debug)]
 pub struct Wish<'a> {
-    /// The host whose file it is.
+    /// The host for which the template is rendered.
     pub host: &'a str,
     /// The template's name in the library, for example `haproxy.cfg.j2`.
     pub template: &'a str,
-    /// Variables beside the host's own.
+    /// Variables in addition to the host's own.
     pub vars: BTreeMap<String, Var>,
-    /// Leave secrets in the text; they are masked otherwise.
+    /// Whether to leave secrets in the text instead of masking them.
     pub secrets: bool,
 }
 
-/// The text, and where the template came from.
+/// A rendered template and its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preview {
-    /// The text.
+    /// The rendered text.
     pub text: String,
     /// `built in`, or the template's path.
     pub origin: String,
@@ -46,7 +46,7 @@ pub struct Preview {
 /// Renders a template for a host of `fleet`.
 ///
 /// # Errors
-/// There is no such template, or a variable that it needs is missing.
+/// Returns an error if the template does not exist or a variable that it needs is missing.
 pub fn preview(fleet: &Fleet, library: &Library, wish: Wish<'_>) -> Result<Preview, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
     let found = library.template(wish.template).map_err(bad)?;
@@ -55,7 +55,7 @@ pub fn preview(fleet: &Fleet, library: &Library, wish: Wish<'_>) -> Result<Previ
     let assumed = |host| assumed(&engine, host, manager);
     let hosts: Vec<HostRun> = fleet.hosts.iter().map(assumed).collect();
     let mut cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
-        .map_err(|error| bad(format!("the token: {error}")))?;
+        .map_err(|error| bad(format!("invalid token: {error}")))?;
     cluster.place(&engine, fleet, &hosts);
     cluster.decide(&hosts).map_err(|findings| {
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
@@ -98,7 +98,7 @@ fn masker(fleet: &Fleet, token: &Secret) -> Masker {
     masker
 }
 
-/// A host that was never looked at, whose services `manager` runs.
+/// Creates a host with assumed facts, whose service manager is `manager`.
 fn assumed(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
     let address = super::address::said_address(engine, &host.name, &host.vars);
     let address = Some(address).filter(|text| text.parse::<std::net::IpAddr>().is_ok());

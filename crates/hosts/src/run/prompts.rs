@@ -1,4 +1,4 @@
-//! `vars_prompt`: what a playbook asks a person for. That is asked before anything is touched.
+//! Implements `vars_prompt`. All prompts are shown before any host is contacted.
 
 use std::sync::Arc;
 
@@ -10,11 +10,12 @@ use crate::playbook::{Layer, Play, Playbook, Prompt, layer};
 use crate::secret::Secret;
 use crate::template::{Var, Vars, plain_text};
 
-/// What Ansible makes of an answer that nobody gives and that has no default.
+/// The value that Ansible uses for an unanswered prompt without a default.
 const NO_ANSWER: &str = "None";
 
 impl Run<'_> {
-    /// Asks for what the plays of `playbook` want to know and the command line does not say.
+    /// Prompts for the variables that the plays of `playbook` request and the command line does not
+    /// set.
     pub(super) fn ask_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         for play in playbook.plays.iter().filter(|play| !play.prompts.is_empty()) {
             let known = Vars::new().with(layer(&play.vars)).with(Arc::clone(&self.fleet.extra));
@@ -29,7 +30,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// What was answered for `play`.
+    /// Returns the answers to the prompts of `play`.
     pub(super) fn prompted(&self, play: &Play) -> Option<Arc<Layer>> {
         self.answers.get(&play.mark.to_string()).map(Arc::clone)
     }
@@ -51,10 +52,10 @@ impl Run<'_> {
         let is_typed = typed.as_ref().is_some_and(|typed| !typed.is_empty());
         if typed.is_none() && default.is_none() {
             if prompt.encrypt.is_some() {
-                return Err(bad(format!("nobody gives `{}`, which is hashed", prompt.name)));
+                return Err(bad(format!("no value was given for `{}`, which is to be hashed", prompt.name)));
             }
             self.context.warn(format!(
-                "nobody is asked for `{name}`: there is no terminal; -e {name}=… says what it is",
+                "cannot prompt for `{name}`: there is no terminal; set it with -e {name}=…",
                 name = prompt.name
             ));
         }
@@ -80,18 +81,19 @@ impl Run<'_> {
         })
     }
 
-    /// What a person types, the same twice where that is asked for; nothing without a person.
+    /// Reads the user's answer, twice if confirmation is required. Returns `None` if there is no
+    /// user to prompt.
     fn typed(&self, prompt: &Prompt, question: &str) -> Option<String> {
         loop {
             let typed = self.context.ask(question, !prompt.private)?;
             if !prompt.confirm {
                 return Some(typed);
             }
-            // Ends: who types differently again and again can interrupt.
+            // The user can end this loop by interrupting the run.
             if self.context.ask(&format!("confirm {question}"), !prompt.private)? == typed {
                 return Some(typed);
             }
-            self.context.warn("the two are not the same");
+            self.context.warn("the two entries do not match");
         }
     }
 }

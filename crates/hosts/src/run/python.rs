@@ -1,5 +1,6 @@
-//! Modules in Python: those beside a playbook, and those of this machine's Ansible. They run on hosts; here
-//! they are only found, and what they import is packed.
+//! Support for Python modules, both those next to a playbook and those of the control node's
+//! Ansible installation. The modules run on hosts. This module only locates them and packs their
+//! imports.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,14 +17,14 @@ use zip::write::SimpleFileOptions;
 
 use crate::modules::{Archive, PythonModule};
 
-/// Prints where the package `ansible` is, without loading it.
+/// A script that prints the location of the `ansible` package without importing it.
 const WHERE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \
                      print(s.submodule_search_locations[0] if s else '')";
 
-/// Where modules are looked for that belong to the machine or its user (ansible-core's defaults).
+/// The per-user and system-wide module directories (ansible-core's defaults).
 const SHARED: &[&str] = &[".ansible/plugins/modules", "/usr/share/ansible/plugins/modules"];
 
-/// What there is of Ansible on this machine. Cheap to clone; nothing is looked for before it is needed.
+/// The Ansible installation on the control node. It is cheap to clone and is located lazily.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Python(Arc<Known>);
 
@@ -36,23 +37,23 @@ struct Known {
 /// An installed ansible-core.
 #[derive(Clone, Debug)]
 struct Core {
-    /// The package `ansible`.
+    /// The directory of the `ansible` package.
     path: PathBuf,
     version: String,
 }
 
-/// Where a module was found.
+/// The location of a module.
 struct Found {
     path: PathBuf,
-    /// Its collection, as `community.docker`.
+    /// The module's collection, such as `community.docker`.
     collection: Option<String>,
-    /// It came with Ansible or with a collection.
+    /// Whether the module ships with Ansible or a collection.
     shared: bool,
 }
 
 impl Python {
-    /// The source of the module `name` for a playbook whose files lie in `places`; an error says what is
-    /// missing and how to get it.
+    /// Returns the source of the module `name` for a playbook whose files are in `places`. An error
+    /// explains what is missing and how to install it.
     pub(super) fn source(
         &self,
         name: &str,
@@ -64,7 +65,8 @@ impl Python {
         fs::read(&found.path).map(|text| String::from_utf8_lossy(&text).into_owned()).map_err(show)
     }
 
-    /// The module `name` with all that it needs; an error says what is missing and how to get it.
+    /// Returns the module `name` with all of its dependencies. An error explains what is missing
+    /// and how to install it.
     pub(super) fn module(
         &self,
         name: &str,
@@ -78,13 +80,14 @@ impl Python {
         let python = found.path.extension().is_some_and(|extension| extension == "py");
         if found.shared && !text.contains("module_utils") {
             return Err(format!(
-                "`{name}` is code for Ansible itself and no module that a host can run"
+                "`{name}` is implemented inside Ansible itself and is not a module that a \
+                     host can run"
             ));
         }
         let core = self.core().ok_or_else(|| missing(name));
         let (version, archives) = match core {
             Ok(core) => (core.version.clone(), self.archives(core, &text, collections)?),
-            // A program of another kind needs none of Ansible's code.
+            // A module that is not written in Python needs none of Ansible's code.
             Err(_) if !python => (String::new(), Vec::new()),
             Err(why) => return Err(why),
         };
@@ -126,7 +129,7 @@ impl Python {
         in_collections(core, short, collections)
     }
 
-    /// The archives that a module with this `source` imports from.
+    /// Returns the archives that a module with this `source` imports from.
     fn archives(
         &self,
         core: &Core,
@@ -174,7 +177,7 @@ impl Python {
     }
 }
 
-/// A module of a collection, wherever its name has moved to.
+/// Finds a module in a collection, following redirects.
 fn in_collections(core: &Core, name: &str, collections: &[String]) -> Result<Found, String> {
     let parts: Vec<&str> = name.splitn(3, '.').collect();
     let [namespace, collection, module] = parts.as_slice() else {
@@ -183,8 +186,8 @@ fn in_collections(core: &Core, name: &str, collections: &[String]) -> Result<Fou
     let full = format!("{namespace}.{collection}");
     let root = core.collection(&full, collections).ok_or_else(|| {
         format!(
-            "`{name}` is not built in, and its collection is not on this machine: \
-             ansible-galaxy collection install {full}"
+            "`{name}` is not built in, and its collection is not installed on the control \
+                 node: ansible-galaxy collection install {full}"
         )
     })?;
     let file = module.replace('.', "/");
@@ -199,13 +202,14 @@ fn in_collections(core: &Core, name: &str, collections: &[String]) -> Result<Fou
 
 fn missing(name: &str) -> String {
     format!(
-        "`{name}` is not built in: it is run with Ansible's own code, and this machine has no \
-         ansible-core (`pip install ansible-core`)"
+        "`{name}` is not built in and requires ansible-core, which is not installed on \
+             the control node (`pip install ansible-core`)"
     )
 }
 
 impl Core {
-    /// The one that `ansible-playbook` belongs to, else that of Python itself.
+    /// Finds the ansible-core that `ansible-playbook` belongs to, falling back to that of the
+    /// Python interpreter.
     fn find() -> Option<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let script = std::env::split_paths(&path)
@@ -229,7 +233,8 @@ impl Core {
         Some(Self { path, version })
     }
 
-    /// The directory of a collection: beside the playbook, the user's, the machine's, or Ansible's own.
+    /// Returns a collection's directory, searching next to the playbook, then the user's and
+    /// system-wide locations, and then Ansible's own.
     fn collection(&self, name: &str, places: &[String]) -> Option<PathBuf> {
         let home = std::env::var_os("HOME").unwrap_or_default();
         let own = places.iter().map(PathBuf::from);
@@ -244,7 +249,7 @@ impl Core {
     }
 }
 
-/// The module `name` in `directory`, which may have it in a directory below.
+/// Finds the module `name` in `directory` or its subdirectories.
 fn in_directory(directory: &Path, name: &str) -> Option<PathBuf> {
     let direct = [directory.join(format!("{name}.py")), directory.join(name)];
     if let Some(path) = direct.into_iter().find(|path| path.is_file()) {
@@ -255,8 +260,8 @@ fn in_directory(directory: &Path, name: &str) -> Option<PathBuf> {
     below.into_iter().find_map(|path| in_directory(&path, name))
 }
 
-/// Where the file of a collection's moves says that `module` is now: `redirect:` below its name, in the
-/// part of modules.
+/// Returns the new name of `module` from a collection's routing file: the `redirect:` under its
+/// entry in the `modules` section.
 fn redirect(file: &Path, module: &str) -> Option<String> {
     let text = fs::read_to_string(file).ok()?;
     let mut part = "";
@@ -276,7 +281,7 @@ fn redirect(file: &Path, module: &str) -> Option<String> {
     None
 }
 
-/// Collections whose code `source` imports.
+/// Returns the collections whose code `source` imports.
 fn mentioned(source: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for (at, prefix) in source.match_indices("ansible_collections.") {
@@ -293,7 +298,7 @@ fn mentioned(source: &str) -> Vec<String> {
     found
 }
 
-/// Files of Python at `root` and below, by path relative to what `root` is in.
+/// Returns the Python files under `root`, with paths relative to the parent of `root`.
 fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     let mut directories = vec![root.to_owned()];
@@ -314,10 +319,11 @@ fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// An archive that Python imports from, with `files` below `inside`. The same files make the same archive.
+/// Builds an importable archive with `files` under `inside`. The same files always produce the same
+/// archive.
 fn pack(inside: &str, files: Vec<(PathBuf, Vec<u8>)>) -> Result<Archive, zip::result::ZipError> {
     let mut names: BTreeMap<PathBuf, Vec<u8>> = BTreeMap::new();
-    // A directory is a package only with a file of that name.
+    // A directory is a package only if it contains `__init__.py`.
     let mut package = |path: &Path| {
         for directory in path.ancestors().filter(|directory| !directory.as_os_str().is_empty()) {
             names.entry(directory.join("__init__.py")).or_default();

@@ -1,4 +1,4 @@
-//! From the inventory's words to connections: what each host's variables say about reaching it.
+//! Turns each host's inventory variables into connection settings, and opens sessions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,10 +23,10 @@ use crate::remote::{
 };
 use crate::secret::Secret;
 
-/// Who is told how connecting goes on: the host's name and what happens.
+/// A callback that receives a host's name and its connection progress.
 pub type Told = Arc<dyn Fn(&str, Progress) + Send + Sync>;
 
-/// The hosts of an inventory as a run takes them. `token` is the cluster's.
+/// Converts an inventory into the hosts of a run. `token` is the cluster's token.
 pub fn fleet(inventory: &Inventory, token: Secret) -> Fleet {
     let host = |host: &Host| FleetHost {
         name: host.name.clone(),
@@ -50,7 +50,7 @@ pub fn fleet(inventory: &Inventory, token: Secret) -> Fleet {
     }
 }
 
-/// Where the inventory is.
+/// Returns the inventory's directory.
 fn directory(inventory: &Inventory) -> String {
     let path = Path::new(&inventory.file);
     let directory = if path.is_dir() { Some(path) } else { path.parent() };
@@ -58,20 +58,21 @@ fn directory(inventory: &Inventory) -> String {
     directory.to_string_lossy().into_owned()
 }
 
-/// What a person was asked for this run; an inventory's own words count before it.
+/// The login defaults and passwords that the user supplied for this run. Inventory settings take
+/// precedence.
 #[derive(Clone, Default)]
 pub struct Asked {
-    /// Who logs in where the inventory does not say.
+    /// The default login user.
     pub user: Option<String>,
-    /// The private key where the inventory does not say.
+    /// The default private key file.
     pub private_key_file: Option<String>,
-    /// Whether host keys are checked where the inventory does not say.
+    /// The default host key checking mode.
     pub host_keys: Option<SaidKeys>,
-    /// The password to log in with.
+    /// The login password.
     pub password: Option<Secret>,
-    /// The password to become another user with.
+    /// The password for privilege escalation.
     pub become_password: Option<Secret>,
-    /// Who gives the passphrases of keys.
+    /// The callback that provides key passphrases.
     pub passphrases: Option<Arc<AskPassphrase>>,
 }
 
@@ -86,8 +87,8 @@ pub struct Reach {
 }
 
 impl Reach {
-    /// For all hosts of `inventory`. `start_labs` is whether lab hosts that are down are started:
-    /// who only looks must not.
+    /// Creates a connector for all hosts of `inventory`. `start_labs` controls whether stopped lab
+    /// hosts are started, which read-only commands must not do.
     pub fn new(inventory: &Inventory, asked: &Asked, start_labs: bool, told: Told) -> Self {
         let options = ConnectOptions::new().with_passphrases(asked.passphrases.clone());
         let mut configs = Configs { me: Me::now(), read: BTreeMap::new() };
@@ -100,17 +101,18 @@ impl Reach {
         Self { hosts, lab, asked: asked.clone(), options, start_labs, told }
     }
 
-    /// Hosts on which this program itself does not run get theirs from `directory` (`--bin-dir`).
+    /// Takes the executor from `directory` (`--bin-dir`) for hosts on which this program cannot
+    /// run.
     #[must_use]
     pub fn with_binaries(mut self, directory: Option<&Path>) -> Self {
         self.options.binaries = Binaries::usual(directory);
         self
     }
 
-    /// A session on the host called `name`, as `become_user` if there is one.
+    /// Opens a session on the host `name`, as `become_user` if given.
     ///
     /// # Errors
-    /// It cannot be reached.
+    /// Returns an error if the host cannot be reached.
     pub async fn session(
         &self,
         name: &str,
@@ -151,7 +153,7 @@ impl Reach {
 }
 
 impl Reach {
-    /// How a host is reached that the inventory does not have, or where a play says who logs in.
+    /// Builds the target for a host that is not in the inventory, or whose login a play overrides.
     fn unlisted(&self, host: &FleetHost) -> Result<Target, RemoteError> {
         let (connection, escalation) =
             reached(&host.name, &host.way()).map_err(|why| unreachable(why, None))?;
@@ -184,7 +186,7 @@ fn unreachable(message: String, hint: Option<String>) -> RemoteError {
     RemoteError::Unreachable { message, hint }
 }
 
-/// The configuration files of SSH, each read once.
+/// A cache of SSH configuration files, so that each is read once.
 struct Configs {
     me: Me,
     read: BTreeMap<Option<String>, Result<SshConfig, String>>,
@@ -202,7 +204,8 @@ impl Configs {
     }
 }
 
-/// What the inventory says, as options: they count before those of the files.
+/// Converts the inventory's settings to SSH options, which take precedence over the configuration
+/// files.
 fn given(ssh: &Ssh, asked: &Asked) -> Result<Options, String> {
     let key = ssh.private_key_file.as_ref().or(asked.private_key_file.as_ref());
     let mut given = Options {
@@ -225,7 +228,7 @@ fn given(ssh: &Ssh, asked: &Asked) -> Result<Options, String> {
     Ok(given)
 }
 
-/// Of those options that take several values, the words of `value`.
+/// Splits `value` into words for options that take several values.
 fn given_values(keyword: &str, value: &str) -> Vec<String> {
     match keyword {
         "userknownhostsfile" | "globalknownhostsfile" => {

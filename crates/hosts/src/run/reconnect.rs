@@ -1,5 +1,6 @@
-//! A link that is cut in the middle of a run: connect again, wait for what the old executor still does,
-//! take the lock again, and look at everything anew. What was half done is seen, not assumed.
+//! Recovers from a connection lost in the middle of a run: reconnects, waits for the old executor
+//! to finish, reacquires the lock and repeats all observations. Partially applied changes are
+//! observed, not assumed.
 
 use super::context::Context;
 use super::event::Status;
@@ -10,23 +11,23 @@ use crate::playbook::program::TaskStep;
 use crate::protocol::{Change, Done, HostError, Observed, Read, ServiceAction};
 use crate::remote::RemoteError;
 
-/// A host whose link is cut more often is given up.
+/// The number of lost connections after which a host is abandoned.
 const CUTS_MAX: u32 = 3;
 
-/// How long the executor that was left behind may take to end, in milliseconds: longer than a
-/// service may take to start.
+/// The time to wait for the orphaned executor to finish, in milliseconds. It exceeds the time that
+/// a service may take to start.
 const SETTLE_MS: u64 = 180_000;
 
-/// What became of changes.
+/// The result of sending changes to a host.
 pub(super) enum Made {
-    /// One answer for each that was tried.
+    /// One result for each attempted change.
     Answers(Vec<Result<Done, HostError>>),
-    /// The link was cut and is there again. What was done is seen in the host's world.
+    /// The connection was lost and restored. The host's observed state shows what was applied.
     Cut,
 }
 
 impl HostRun {
-    /// After `error` on the session of `user`.
+    /// Reconnects after `error` on the session of `user`.
     pub(super) async fn reconnect(
         &mut self,
         context: &Context<'_>,
@@ -47,7 +48,7 @@ impl HostRun {
         })
     }
 
-    /// Takes the lock again and looks at all that was seen once more.
+    /// Reacquires the lock and repeats all earlier observations.
     pub(super) async fn look_anew(
         &mut self,
         context: &Context<'_>,
@@ -58,7 +59,7 @@ impl HostRun {
         let session = self.session(context, user).await?;
         match session.read(vec![Read::Idle { timeout_ms: SETTLE_MS }]).await?.pop() {
             Some(Ok(Observed::Idle(true))) => {}
-            _ => return Err(unsettled("what was under way there does not end")),
+            _ => return Err(unsettled("the interrupted operation is still running on the host")),
         }
         if let Some(lock) = lock
             && let Some(Err(error)) = session.change(vec![lock]).await?.pop()
@@ -67,7 +68,7 @@ impl HostRun {
         }
         let answers = session.read(seen.clone()).await?;
         if answers.len() != seen.len() {
-            return Err(unsettled("the host did not answer all that was asked"));
+            return Err(unsettled("the host returned the wrong number of results"));
         }
         for (read, answer) in seen.into_iter().zip(answers) {
             self.see(read, answer);
@@ -76,11 +77,11 @@ impl HostRun {
     }
 }
 
-/// What a change does to the lock.
+/// The effect of a change on the lock.
 pub(super) enum Locking {
-    /// Takes it; this takes it again.
+    /// Acquires the lock. Holds the change that reacquires it.
     Takes(Change),
-    /// Gives it back.
+    /// Releases the lock.
     Gives,
 }
 
@@ -91,7 +92,7 @@ impl Locking {
                 path: path.clone(),
                 holder: holder.clone(),
                 ttl_ms: *ttl_ms,
-                // Who has it now has it rightly.
+                // Do not steal on reacquisition, because any new holder is legitimate.
                 steal: false,
             })),
             Change::Unlock { .. } => Some(Self::Gives),
@@ -100,22 +101,23 @@ impl Locking {
     }
 }
 
-/// Why `now`, planned again after the link was cut while `before` was done, is not done; `None` when
-/// it may be. Only what was planned, and found safe, before may be.
+/// Returns the failure that prevents executing `now`, which was replanned after the connection was
+/// lost during `before`, or `None` if it may run. Only actions that were planned and found safe
+/// earlier may run.
 pub(super) fn not_again(before: &PlannedTask, now: &PlannedTask) -> Option<Outcome> {
     let runs = |planned: &PlannedTask| {
         planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)))
     };
     let (why, hint) = if runs(before) && runs(now) {
         (
-            "the link was cut while a command ran: whether it ended is not known, and it is not run \
-             a second time",
-            "see on the host what it did, then run the same command again",
+            "the connection was lost while a command ran: it is unknown whether the \
+                 command finished, and it is not run a second time",
+            "check the command's effect on the host, then run the same command again",
         )
     } else if !now.actions.iter().all(|action| before.actions.contains(action)) {
         (
-            "the link was cut, and the host is not as it was when this was planned",
-            "run the same command again: it looks, and does what is left",
+            "the connection was lost, and the host has changed since this task was planned",
+            "run the same command again to complete the remaining steps",
         )
     } else {
         return None;
@@ -123,8 +125,8 @@ pub(super) fn not_again(before: &PlannedTask, now: &PlannedTask) -> Option<Outco
     Some(Outcome { hint: Some(hint.to_owned()), ..Outcome::failed(why) })
 }
 
-/// `now` without what was done already: a service that was not running when `before` was planned,
-/// and runs now, has been started since, which is as good as started anew.
+/// Returns `now` without the work that was already done. If `before` started a service that is now
+/// running, a restart of that service is unnecessary.
 pub(super) fn left_of(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<PlannedTask> {
     let acted = |change: &Change, wanted: ServiceAction| match change {
         Change::Service { name, action, .. } if *action == wanted => Some(name.clone()),
@@ -146,13 +148,13 @@ pub(super) fn left_of(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<Pl
     now
 }
 
-/// What was found done after the link was cut.
+/// Adjusts the outcome of a change that had already been applied when the connection was lost.
 pub(super) fn done_before(mut outcome: Outcome, step: &TaskStep) -> Outcome {
     if outcome.status == Status::Ok && step.task.changed_when.is_none() {
         outcome.status = Status::Changed;
         outcome.result.insert("changed".to_owned(), true.into());
     }
-    outcome.reasons.push("it was done when the link was cut".to_owned());
+    outcome.reasons.push("it was applied before the connection was lost".to_owned());
     outcome
 }
 

@@ -1,5 +1,5 @@
-//! Plays with `order: rolling`: before each wave the cluster is looked at again, and who leads then
-//! comes last.
+//! Implements `order: rolling`: the cluster is observed again before each wave, and the current
+//! leader goes last.
 
 use super::Run;
 use super::event::Event;
@@ -10,11 +10,11 @@ use crate::cluster::view::ClusterView;
 use crate::error::{ExitCode, Failure};
 
 impl Run<'_> {
-    /// Sorts the hosts that are left of a play. Before the first wave it is also asked whether the
-    /// whole can be done.
+    /// Sorts the remaining hosts of a play. Before the first wave, also checks that the whole
+    /// rollout is feasible.
     ///
     /// # Errors
-    /// It cannot: nothing was stopped yet.
+    /// Returns an error, before anything is stopped, if the rollout is not feasible.
     pub(super) async fn sort_rolling(
         &mut self,
         places: &mut [usize],
@@ -37,7 +37,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// What the servers' disks and nodes say is asked again.
+    /// Rereads the servers' disk and node state.
     pub(super) async fn look_again(&mut self) {
         for host in &mut self.hosts {
             if let Some(place) = self.cluster.places.get(host.name())
@@ -49,17 +49,17 @@ impl Run<'_> {
         self.refresh_cluster().await;
     }
 
-    /// The cluster as a server sees it that sees a leader, else as any sees it.
+    /// Returns the cluster view of a server that sees a leader, or else that of any server.
     pub(super) fn best_view(&self) -> Option<&ClusterView> {
         crate::cluster::apart::best_view(
             self.hosts.iter().filter_map(|host| self.cluster.view(host)),
         )
     }
 
-    /// Tells of findings.
+    /// Reports `findings` as blocking.
     ///
     /// # Errors
-    /// There are some.
+    /// Returns an error if there are any findings.
     pub(super) fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure> {
         self.tell(findings, true);
         let Some(first) = findings.first() else { return Ok(()) };
@@ -68,7 +68,7 @@ impl Run<'_> {
         Err(failure)
     }
 
-    /// Tells of findings, which end the run or do not.
+    /// Reports `findings`. `refuses` says whether they end the run.
     pub(super) fn tell(&self, findings: &[SafetyFinding], refuses: bool) {
         for finding in findings {
             let message = self.context.masker.text(&finding.message);

@@ -1,5 +1,5 @@
-//! What a module gets from the control machine: rendered templates, files, directories, and modules in
-//! Python.
+//! Supplies modules with content from the control node: rendered templates, files, directories and
+//! Python modules.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use crate::modules::{self, Input, LocalTree, TreeFile, script_of};
 use crate::playbook::program::TaskStep;
 use crate::template::{Syntax, TemplateError, TemplateFile, Vars};
 
-/// Arguments of `template` that say how the template is written.
+/// The arguments of `template` that configure the template syntax.
 const SYNTAX: [&str; 9] = [
     "trim_blocks",
     "lstrip_blocks",
@@ -35,7 +35,7 @@ fn failed(why: String) -> Box<Outcome> {
     Box::new(Outcome::failed(why))
 }
 
-/// Puts into `input` what the module of `step` needs of the control machine.
+/// Adds to `input` the control node content that the module of `step` needs.
 pub(super) fn content(
     context: &Context<'_>,
     host: &HostRun,
@@ -99,7 +99,7 @@ fn template(
     let found = context.library.template_at(src, place).map_err(failed)?;
     let syntax =
         syntax(input).map_err(|error| Box::new(Outcome::of_template(&error, &step.task.mark)))?;
-    // The product's own templates are written for what they come to.
+    // Built-in templates are written for their exact output and need no Ansible-specific handling.
     let rendered = if input.ones_own {
         let path = std::path::absolute(&found.file.name).unwrap_or_default();
         let file =
@@ -124,7 +124,7 @@ fn template(
     Ok(())
 }
 
-/// How the task says that its template is written.
+/// Returns the template syntax that the task specifies.
 fn syntax(input: &Input) -> Result<Syntax, TemplateError> {
     let mut syntax = Syntax::default();
     for name in SYNTAX {
@@ -137,7 +137,8 @@ fn syntax(input: &Input) -> Result<Syntax, TemplateError> {
     Ok(syntax)
 }
 
-/// The file `src`, or the directory with all in it. With `follow` links are what they lead to.
+/// Supplies the file `src`, or the directory with all of its content. With `follow`, symlinks are
+/// replaced by their targets.
 fn file_or_tree(
     context: &Context<'_>,
     step: &TaskStep,
@@ -160,7 +161,7 @@ fn file_or_tree(
     Ok(())
 }
 
-/// The files that fields of a form name.
+/// Supplies the files that the fields of a form refer to.
 fn files_of_form(context: &Context<'_>, step: &TaskStep, input: &mut Input) -> Supplied {
     let mut tree = LocalTree::default();
     let fields = input.args.get("body").and_then(Json::as_object);
@@ -180,7 +181,7 @@ fn files_of_form(context: &Context<'_>, step: &TaskStep, input: &mut Input) -> S
     Ok(())
 }
 
-/// A module that is not built in.
+/// Supplies a module that is not built in.
 fn python(context: &Context<'_>, step: &TaskStep, vars: &Vars, input: &mut Input) -> Supplied {
     let (places, collections) = context.library.around(&step.task.place);
     let python = context.library.python();
@@ -191,7 +192,7 @@ fn python(context: &Context<'_>, step: &TaskStep, vars: &Vars, input: &mut Input
         context.engine.render(named, vars).map(|rendered| rendered.text).unwrap_or_default();
     let named = Some(named).filter(|named| !named.is_empty());
     let named = named.or_else(|| std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok());
-    // `auto` and the like leave it to who looks.
+    // `auto` and similar values leave the choice to interpreter discovery.
     input.interpreter = named.filter(|named| named.starts_with('/'));
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! One task on the hosts of a wave: look and plan at all of them, check the whole, then act.
+//! Runs one task on the hosts of a wave: observes and plans on all of them, checks the combined
+//! plan, and then applies it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +19,11 @@ use crate::playbook::program::{Program, TaskStep};
 use crate::playbook::{Layer, Setting};
 use crate::protocol::Change;
 
-/// Modules that run once for all hosts, whatever the task says.
+/// The modules that run once for all hosts, regardless of the task's keywords.
 pub(super) const FOR_ALL: [&str; 2] = ["add_host", "pause"];
 
 impl Run<'_> {
-    /// Runs `step` on those hosts of `wave` that come to it.
+    /// Runs `step` on those hosts of `wave` that reach it.
     pub(super) async fn task(
         &mut self,
         playing: &Playing<'_>,
@@ -68,7 +69,7 @@ impl Run<'_> {
             }
             self.tell_others(step);
         }
-        // What belongs to one host is concluded together, its items in their order.
+        // Record each host's results together, with its items in order.
         let mut by_owner: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
         for job in jobs {
             by_owner.entry(job.owner).or_default().push(job);
@@ -80,7 +81,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The hosts of `wave` that come to `step`.
+    /// Returns the hosts of `wave` that reach `step`.
     pub(super) fn coming(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
         let comes = |place: &usize| {
             self.hosts
@@ -90,19 +91,19 @@ impl Run<'_> {
         wave.iter().copied().filter(comes).collect()
     }
 
-    /// Whether one host runs `step` for all.
+    /// Returns whether one host runs `step` on behalf of all.
     pub(super) fn once(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> bool {
         let said = self.said(step.inherited.run_once.as_ref(), false, step, vars, places);
         said || FOR_ALL.contains(&step.task.module.name)
     }
 
-    /// Whether `step` is only foretold.
+    /// Returns whether `step` runs in check mode.
     fn checks(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> bool {
         let check = self.context.options.check;
         self.said(step.inherited.check_mode.as_ref(), check, step, vars, places)
     }
 
-    /// What a keyword that counts for all hosts says, with the variables of the first.
+    /// Evaluates a keyword that applies to all hosts, using the first host's variables.
     pub(super) fn said<T: keywords::Value>(
         &self,
         setting: Option<&Setting<T>>,
@@ -123,7 +124,7 @@ impl Run<'_> {
         })
     }
 
-    /// The name of `step` as it is shown.
+    /// Returns the display name of `step`.
     pub(super) fn name_of(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> String {
         let name = &step.task.name;
         let host = places.first().and_then(|place| self.hosts.get(*place));
@@ -143,8 +144,8 @@ impl Run<'_> {
         places.iter().flat_map(|place| desk.prepare(*place, step)).collect()
     }
 
-    /// Carries out what is planned. Of a host whose items run at several places each waits for the one
-    /// before it.
+    /// Executes the planned jobs. If a host's items run on several targets, each job waits for the
+    /// previous one.
     pub(super) async fn act(&mut self, jobs: &mut Vec<Job>, step: &TaskStep, most: u32) {
         let mut rest = std::mem::take(jobs);
         while !rest.is_empty() {
@@ -157,15 +158,15 @@ impl Run<'_> {
         }
     }
 
-    /// Works on all jobs, those of different targets at the same time.
+    /// Processes all jobs, running those of different targets concurrently.
     async fn on_targets(&mut self, jobs: &mut Vec<Job>, phase: Phase, step: &TaskStep) {
         let context = &self.context;
         let mut by_target: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
         for job in jobs.drain(..) {
             by_target.entry(job.target).or_default().push(job);
         }
-        // Servers that are started together wait for each other: none may wait for its turn. In a playbook
-        // of one's own `--forks 1` is how people keep servers apart.
+        // Servers that start together wait for each other, so none may be queued. In a user-defined
+        // playbook, however, `--forks 1` is the usual way to process servers one at a time.
         let together = if context.library.is_ones_own() { 1 } else { self.servers };
         let mut at_once = context.at_once(by_target.len().min(together));
         if let Phase::Act { most: most @ 1.. } = phase {
@@ -202,15 +203,16 @@ impl Run<'_> {
         }
     }
 
-    /// The jobs of `step`, as far as they can be planned.
+    /// Returns the jobs of `step`, planned as far as possible.
     async fn planned(&mut self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> Vec<Job> {
         let mut jobs = self.prepare(step, vars, places);
         self.on_targets(&mut jobs, Phase::Plan, step).await;
         jobs
     }
 
-    /// Before anything is sent: the lock is taken, and what is not safe about the whole is told.
-    /// Nothing where no change can be dangerous; else the cluster was looked at again.
+    /// Acquires the lock and returns the safety findings for the combined plan, before anything is
+    /// sent. Returns `None` if no change can be dangerous. Otherwise the cluster has been observed
+    /// again.
     pub(super) async fn dangers(
         &mut self,
         jobs: &[Job],
@@ -242,9 +244,9 @@ impl Run<'_> {
         Ok(Some(plan::check(&named, self.best_view())))
     }
 
-    /// Whether `step` hangs on what servers must do, and that is another thing by now: a node that
-    /// an earlier run started may have joined after it was looked at, and its member is then not one
-    /// that was lost with a disk.
+    /// Returns whether `step` depends on the bootstrap decision and that decision has changed. A
+    /// node that an earlier run started may have joined since it was observed, in which case its
+    /// member must not be treated as one that lost its disk.
     fn decides_anew(&mut self, step: &TaskStep) -> bool {
         if !self.mentions(step, "bootstrap") {
             return false;
@@ -255,17 +257,17 @@ impl Run<'_> {
 }
 
 impl<'c> Run<'c> {
-    /// What is needed to prepare tasks.
+    /// Returns the inputs needed to prepare tasks.
     pub(super) fn desk<'a>(&'a self, scope: &'a Scope<'a>) -> Desk<'a, 'c> {
         Desk { context: &self.context, cluster: &self.cluster, scope, hosts: &self.hosts }
     }
 }
 
-/// What is done with jobs.
+/// The operation to perform on jobs.
 #[derive(Clone, Copy)]
 enum Phase {
     Plan,
-    /// On so many hosts at once; 0 is no limit.
+    /// Execute on at most `most` hosts at once. 0 means no limit.
     Act {
         most: u32,
     },

@@ -1,4 +1,4 @@
-//! Texts of this machine, as playbooks name them.
+//! Reads the text files on the control node that playbooks refer to.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,14 +45,16 @@ impl Source for Library {
     }
 }
 
-/// Where a file goes that a task at `place` brings here: a relative path begins at the playbook.
+/// Returns the local destination of a file that a task at `place` fetches. A relative path is
+/// resolved against the playbook's directory.
 pub(super) fn place_here(name: &str, place: &Place) -> PathBuf {
     let path = home(name);
     let last = place.chain().last().map_or("", |place| place.directory.as_str());
     if path.is_absolute() { path } else { Path::new(last).join(path) }
 }
 
-/// The text of `path`; `None` when there is none. A link that leads out of `root` is refused.
+/// Reads the text of `path`, or returns `None` if it is not a file. A link that leads out of `root`
+/// is rejected.
 pub(super) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {
     if !path.is_file() {
         return Ok(None);
@@ -66,27 +68,27 @@ pub(super) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, S
     }
     let length = fs::metadata(&real).map_err(show)?.len();
     if length > YAML_BYTES_MAX as u64 {
-        return Err(format!("{} has more than {YAML_BYTES_MAX} bytes", path.display()));
+        return Err(format!("{} is larger than {YAML_BYTES_MAX} bytes", path.display()));
     }
     fs::read_to_string(&real).map(Some).map_err(show)
 }
 
-/// `path` as it is shown, `.` for the working directory.
+/// Formats `path` for display, using `.` for the working directory.
 pub(super) fn shown(path: &Path) -> String {
     let text = path.display().to_string();
     if text.is_empty() { ".".to_owned() } else { text }
 }
 
-/// `name` with the home directory for `~`.
+/// Expands a leading `~` in `name` to the home directory.
 pub(super) fn home(name: &str) -> PathBuf {
     let rest = name.strip_prefix("~/").zip(std::env::var_os("HOME"));
     rest.map_or_else(|| PathBuf::from(name), |(rest, home)| Path::new(&home).join(rest))
 }
 
-/// The text of the file `path`, of a playbook of one's own: links may lead anywhere.
+/// Reads the file `path` for a user-defined playbook, whose links may lead anywhere.
 pub(super) fn source_file(path: &Path) -> Result<SourceFile, String> {
     let path = path.strip_prefix(".").unwrap_or(path);
-    let text = read(path, None)?.ok_or_else(|| format!("{} is no file", path.display()))?;
+    let text = read(path, None)?.ok_or_else(|| format!("{} is not a file", path.display()))?;
     let directory = path.parent().map_or_else(|| ".".to_owned(), shown);
     Ok(SourceFile { name: path.display().to_string(), text, directory })
 }

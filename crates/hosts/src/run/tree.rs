@@ -1,4 +1,4 @@
-//! Directories of the control machine, as they go to a host.
+//! Reads directories on the control node that are to be copied to a host.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,12 +10,12 @@ use super::library::Library;
 use super::local::LocalContent;
 use crate::modules::{LocalContent as Content, LocalTree, TreeFile};
 
-/// Permission bits of the file `path`, if there is one.
+/// Returns the permission bits of `path`, if it exists.
 pub(super) fn mode_of(path: &Path) -> Option<u32> {
     fs::metadata(path).ok().map(|found| found.permissions().mode() & 0o7777)
 }
 
-/// All that is in the directory `root`. With `follow` links are what they lead to.
+/// Reads the directory `root` recursively. With `follow`, symlinks are replaced by their targets.
 pub(super) fn read(library: &Library, root: &Path, follow: bool) -> Result<LocalTree, String> {
     let mut tree = LocalTree::default();
     below(library, root, "", follow, &mut tree)?;

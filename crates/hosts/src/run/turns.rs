@@ -1,5 +1,5 @@
-//! A playbook of one's own that restarts all servers at once, as many do: they are restarted one after
-//! another instead, each when the others can do without it.
+//! Handles user-defined playbooks that restart all servers at once, as many do. The servers are
+//! restarted one at a time instead, each when the others can keep the quorum without it.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use crate::error::Failure;
 use crate::playbook::program::TaskStep;
 use crate::protocol::{Change, ServiceAction};
 
-/// How long a server that was restarted may take to be a healthy member again.
+/// The time that a restarted server gets to become a healthy member again.
 const RECOVERY: Duration = Duration::from_secs(120);
 
 impl Run<'_> {
-    /// Whether `jobs`, which are not safe at once, may be so one after another. Servers that are stopped
-    /// do not come back.
+    /// Returns whether `jobs`, which are unsafe to run concurrently, may be safe one at a time.
+    /// That does not hold for stopping servers, which do not come back.
     pub(super) fn may_take_turns(&self, jobs: &[Job]) -> bool {
         let stops = |change: &&Change| {
             matches!(change, Change::Service { action: ServiceAction::Stop, .. })
@@ -24,16 +24,16 @@ impl Run<'_> {
             && jobs.iter().flat_map(Job::changes).filter(stops).count() < 2
     }
 
-    /// Carries out one job after another, each when it is safe.
+    /// Executes the jobs one at a time, each as soon as it is safe.
     pub(super) async fn act_in_turns(
         &mut self,
         jobs: &mut Vec<Job>,
         step: &TaskStep,
     ) -> Result<(), Failure> {
-        self.context.warn("one server at a time, so that the cluster keeps its quorum");
+        self.context.warn("changing one server at a time, so that the cluster keeps its quorum");
         for job in std::mem::take(jobs) {
             let mut turn = vec![job];
-            // What was not well before this run did anything does not get well by waiting.
+            // Waiting does not fix a problem that existed before this run changed anything.
             let may_recover = self.changed || !jobs.is_empty();
             let begun = Instant::now();
             while let Some(dangers) = self.dangers(&turn).await?.filter(|found| !found.is_empty()) {

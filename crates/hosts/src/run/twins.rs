@@ -1,5 +1,5 @@
-//! What a task on one host makes old on others: on the same machine under another name, and wherever a
-//! command or the time that passed may have had an effect.
+//! Invalidates the observations that a task on one host makes stale on others: on the same machine
+//! under another name, and wherever a command or elapsed time may have had an effect.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -10,13 +10,13 @@ use super::inspect::is_here;
 use crate::playbook::program::TaskStep;
 use crate::protocol::Change;
 
-/// What this machine is known by, also before it was looked at.
+/// The control node's machine ID, which is available before any facts are gathered.
 static HERE: LazyLock<String> = LazyLock::new(|| {
     std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
 });
 
 impl HostRun {
-    /// What its machine is known by under all its names.
+    /// Returns the machine ID, which is the same under all of the machine's inventory names.
     fn machine(&self) -> Option<String> {
         if is_here(&self.fleet.way()) {
             return Some(HERE.clone());
@@ -26,7 +26,7 @@ impl HostRun {
 }
 
 impl Run<'_> {
-    /// Sees to it that hosts are looked at again where `step` may have changed them from elsewhere.
+    /// Invalidates the observations of hosts that `step` may have changed indirectly.
     pub(super) fn tell_others(&mut self, step: &TaskStep) {
         let mut made: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> = HashMap::new();
         let mut reaches_far = matches!(step.task.module.name, "pause" | "wait_for");

@@ -1,4 +1,4 @@
-//! The variables of a task on a host, in Ansible's order of who wins.
+//! Builds the variables of a task on a host, following Ansible's precedence rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::playbook::program::TaskStep;
 use crate::playbook::{Layer, layer};
 use crate::template::{HostVars, OtherHosts, Var, Vars};
 
-/// What all hosts of a moment share.
+/// The variable sources that all hosts share at one point in the run.
 pub(super) struct Scope<'a> {
     pub(super) hosts: Arc<HostVars>,
     pub(super) others: Arc<dyn OtherHosts>,
@@ -19,45 +19,45 @@ pub(super) struct Scope<'a> {
     pub(super) extra: Arc<Layer>,
 }
 
-/// Names and values of a play, for its tasks.
+/// The variables that a play provides to its tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PlayVars {
-    /// Defaults of its roles: below all others.
+    /// The defaults of the play's roles, which have the lowest precedence.
     pub(super) defaults: Vec<Arc<Layer>>,
-    /// Its own and those of its files.
+    /// The play's own variables and those of its `vars_files`.
     pub(super) vars: Vec<Arc<Layer>>,
-    /// Those of files that are other ones for each host.
+    /// The variables from files that differ per host.
     pub(super) files: BTreeMap<String, Arc<Layer>>,
-    /// Those of its roles.
+    /// The variables of the play's roles.
     pub(super) roles: Vec<Arc<Layer>>,
-    /// What the play is called, and which roles it has.
+    /// The variables that give the play's name and roles.
     pub(super) names: Arc<Layer>,
-    /// Its hosts: all, those that are left, and those of the wave.
+    /// The play's hosts: all of them, those that remain, and those of the current wave.
     hosts: [Vec<String>; 3],
-    /// The same as variables.
+    /// The host lists as variables.
     hosts_named: Arc<Layer>,
 }
 
 impl PlayVars {
-    /// Of a play that did not begin yet.
+    /// Creates the variables of a play that has not started yet.
     pub(super) fn new(names: Layer, defaults: Vec<Arc<Layer>>, vars: Vec<Arc<Layer>>) -> Self {
         Self { names: Arc::new(names), defaults, vars, ..Self::default() }
     }
 
-    /// The play begins on `hosts`.
+    /// Records that the play starts on `hosts`.
     pub(super) fn begin(&mut self, hosts: Vec<String>) {
         self.hosts = [hosts.clone(), hosts, Vec::new()];
         self.name_hosts();
     }
 
-    /// A wave of hosts has its turn.
+    /// Records that a wave of hosts starts.
     pub(super) fn begin_wave(&mut self, wave: Vec<String>) {
         let [_, _, batch] = &mut self.hosts;
         *batch = wave;
         self.name_hosts();
     }
 
-    /// Leaves out the hosts that the play has lost.
+    /// Removes the hosts that have dropped out of the play.
     pub(super) fn keep(&mut self, is_left: impl Fn(&str) -> bool) {
         let [_, left, batch] = &mut self.hosts;
         batch.retain(|name| is_left(name));
@@ -82,7 +82,7 @@ impl PlayVars {
 }
 
 impl Scope<'_> {
-    /// Variables of something on `host` that is no task of a playbook.
+    /// Returns the variables for an evaluation on `host` that is not a playbook task.
     pub(super) fn task(
         &self,
         host: &HostRun,
@@ -97,7 +97,8 @@ impl Scope<'_> {
             .with(Arc::clone(&self.run))
     }
 
-    /// Variables of `step` on `host`; `made` is what its earlier items set, `item` belongs to this one.
+    /// Returns the variables of `step` on `host`. `made` holds the facts that earlier loop items
+    /// set, and `item` the current item's variables.
     pub(super) fn step(&self, host: &HostRun, step: &TaskStep, made: &Layer, item: Layer) -> Vars {
         let layers = &step.layers;
         let mut vars = self.begin(host, &layers.defaults);
@@ -115,7 +116,7 @@ impl Scope<'_> {
             .with(item)
     }
 
-    /// What a host has in this play, above `defaults`.
+    /// Returns a host's variables in this play, layered above `defaults`.
     fn begin(&self, host: &HostRun, defaults: &[Arc<Layer>]) -> Vars {
         let play = &self.play;
         let mut vars = Vars::for_host(host.name());
@@ -135,7 +136,7 @@ impl Scope<'_> {
     }
 }
 
-/// What a task knows of where it is written.
+/// Returns the variables that describe where a task is defined.
 fn names_of(step: &TaskStep) -> Layer {
     let place = &step.task.place;
     let mut names = Layer::new();

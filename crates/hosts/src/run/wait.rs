@@ -1,4 +1,4 @@
-//! Waits of a task, and what a service has to say for itself when they are in vain.
+//! Implements the waits of a task, and fetches a service's log when a wait fails.
 
 use std::time::{Duration, Instant};
 
@@ -12,32 +12,32 @@ use crate::modules::{Until, Wait};
 use crate::protocol::{Observed, Read};
 use crate::remote::RemoteError;
 
-/// How often a pause looks whether the run was interrupted.
+/// The interval at which a pause checks for an interruption.
 const PAUSE_LOOK: Duration = Duration::from_millis(100);
 
-/// How long a host that may be away has to answer.
+/// The response timeout for a host that may be offline.
 const AWAY_TIME: Duration = Duration::from_secs(20);
 
-/// How many lines of a service's log are shown when it failed.
+/// The number of log lines shown for a failed service.
 const LOG_LINES: u32 = 20;
 
-/// How many lines of K3s's log are searched for the cause …
+/// The number of lines of K3s's log that are searched for the cause of a failure.
 const K3S_LOG_LINES: u32 = 20_000;
 
-/// … and how many of its last ones are shown.
+/// The number of lines of K3s's log that are shown.
 const K3S_SHOWN_LINES: usize = 8;
 
-/// How a wait ended.
+/// The outcome of a wait.
 pub(super) struct Waited {
-    /// Well, or what is still missing.
+    /// `Ok`, or the unmet condition.
     pub(super) ended: Result<(), String>,
-    /// How long it took, in seconds.
+    /// The duration of the wait, in seconds.
     pub(super) seconds: u64,
-    /// What the last look adds to the task's result.
+    /// The fields that the last observation adds to the task's result.
     pub(super) said: Map<String, Json>,
 }
 
-/// Waits, one wait after another.
+/// Performs a chain of waits in order.
 pub(super) async fn wait_for(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -52,7 +52,7 @@ pub(super) async fn wait_for(
         ended = one(context, host, user, wait, &mut said).await?;
         next = wait.then.as_deref();
     }
-    // What was seen before the wait is old now.
+    // Observations from before the wait are now stale.
     if wait.through_cuts && ended.is_ok() {
         host.came_back(context, user).await?;
     } else {
@@ -75,7 +75,7 @@ async fn one(
         return Ok(Ok(()));
     }
     if let Until::Entered { echo } = wait.until {
-        // Where nobody is there to ask, it goes on.
+        // If there is no user to prompt, continue.
         let typed = context.ask(&wait.what, echo).unwrap_or_default();
         said.insert("user_input".to_owned(), typed.into());
         return Ok(Ok(()));
@@ -100,7 +100,8 @@ async fn one(
     }
 }
 
-/// One look; that the host is away is an answer where that may be.
+/// Performs one observation. If the wait allows the host to be offline, a lost connection counts as
+/// an unmet condition.
 async fn look(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -118,7 +119,7 @@ async fn look(
     match tokio::time::timeout(AWAY_TIME, asked).await {
         Ok(Ok(answers)) => match answers.into_iter().next() {
             Some(answer) => Ok(answer.map_err(|error| error.message)),
-            None => Ok(Err("the host did not answer".to_owned())),
+            None => Ok(Err("the host returned no result".to_owned())),
         },
         Ok(Err(error)) => {
             host.leave_sessions();
@@ -126,12 +127,12 @@ async fn look(
         }
         Err(_) => {
             host.leave_sessions();
-            Ok(Err("the host does not answer".to_owned()))
+            Ok(Err("the host does not respond".to_owned()))
         }
     }
 }
 
-/// Lets time pass. Nobody who interrupts a run waits for the end of a pause.
+/// Sleeps for `time`, returning early if the run is interrupted.
 pub(super) async fn pause(context: &Context<'_>, time: Duration) {
     let begun = Instant::now();
     while !context.is_interrupted() && begun.elapsed() < time {
@@ -139,7 +140,7 @@ pub(super) async fn pause(context: &Context<'_>, time: Duration) {
     }
 }
 
-/// The service of the host's node.
+/// Returns the service name of the host's node.
 pub(super) fn node_service(host: &HostRun) -> String {
     let role = host.fleet.role.unwrap_or(Role::Server);
     match host.facts() {
@@ -148,14 +149,14 @@ pub(super) fn node_service(host: &HostRun) -> String {
     }
 }
 
-/// The last lines of a service's log.
+/// Returns the last lines of a service's log.
 pub(super) async fn service_log(
     context: &Context<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     name: &str,
 ) -> Option<String> {
-    // K3s says much, and the cause long before the end.
+    // K3s logs a lot, and the cause appears long before the end.
     let k3s = host.distribution == Distribution::K3s && name == node_service(host);
     let lines = if k3s { K3S_LOG_LINES } else { LOG_LINES };
     let read = Read::ServiceLog { name: name.to_owned(), lines };
@@ -169,6 +170,6 @@ pub(super) async fn service_log(
     let shown = telling_lines(text.trim_end(), K3S_SHOWN_LINES);
     Some(match diagnose(&text) {
         Some(found) => format!("{}: {}\nthe log of {name}:\n{shown}", found.cause, found.remedy),
-        None => format!("the log of {name} (no cause that is known):\n{shown}"),
+        None => format!("the log of {name} (no known cause was recognized):\n{shown}"),
     })
 }

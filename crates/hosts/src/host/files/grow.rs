@@ -1,5 +1,5 @@
-//! A long file on its way: it grows part by part beside the place that it gets, and is hashed as it
-//! comes, so that nobody has to read it again.
+//! Receives a large file in parts. The parts are appended to a file next to the destination and
+//! hashed on arrival, so the file never has to be read back.
 
 use std::fs::{File, Metadata};
 use std::io::Write as _;
@@ -15,32 +15,33 @@ use crate::host::serve::blocking;
 use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
 
-/// What a file that grows is called, beside the place it gets.
+/// The suffix added to the destination path to name a partial file.
 pub(crate) const PART_ENDING: &str = ".k3sup-part";
 
-/// Bytes that are written and hashed while the next come in.
+/// The number of bytes that are written and hashed while the next chunk is received.
 const CHUNK_BYTES: usize = 512 * 1024;
 
-/// A file that grows.
+/// A partially received file.
 pub(crate) struct Grown {
     path: PathBuf,
     file: File,
     length: u64,
     hasher: Sha256,
-    /// What came before is written to disk while more comes, so that the end does not wait for all.
+    /// A background sync of the data received so far, which keeps the final sync short.
     syncing: Option<JoinHandle<()>>,
 }
 
 impl Grown {
-    /// The file `path` that is to grow at `offset`: a new one at 0, else `before`.
+    /// Returns the partial file `path`, ready for appending at `offset`: a new file if `offset` is
+    /// 0, otherwise `before`.
     pub(crate) async fn at(before: Option<Self>, path: String, offset: u64) -> HostResult<Self> {
         if offset == 0 {
             return blocking(move || Self::begin(&path)).await;
         }
         match before {
             Some(grown) if grown.path == Path::new(&path) && grown.length == offset => Ok(grown),
-            _ => Err(HostError::other(format!("{path} has not grown to {offset} bytes"))
-                .hint("run again: it is then sent afresh")),
+            _ => Err(HostError::other(format!("cannot continue the upload of {path} at offset {offset}"))
+                .hint("run again to restart the upload")),
         }
     }
 
@@ -51,7 +52,7 @@ impl Grown {
         Ok(Self { path, file, length: 0, hasher: Sha256::default(), syncing: None })
     }
 
-    /// Whether it is to become `place`.
+    /// Returns whether `place` is the destination of this file.
     pub(super) fn is_for(&self, place: &str) -> bool {
         self.path.to_str().and_then(|path| path.strip_suffix(PART_ENDING)) == Some(place)
     }
@@ -63,17 +64,18 @@ impl Grown {
         Ok(())
     }
 
-    /// Begins to write to disk what is there, unless that is under way.
+    /// Starts syncing the file to disk in the background, unless a sync is already in progress.
     fn sync_on(&mut self) {
         if self.syncing.as_ref().is_some_and(|under_way| !under_way.is_finished()) {
             return;
         }
         let Ok(file) = self.file.try_clone() else { return };
-        // What fails here fails again, and is told, when the file takes its place.
+        // A failure here recurs, and is reported, when the file is moved into place.
         self.syncing = Some(tokio::task::spawn_blocking(move || drop(file.sync_data())));
     }
 
-    /// The hash of all that was written and the file, if `found` is that very file, under one name.
+    /// Returns the hash of the written data and the open file, provided that `found` describes this
+    /// same file and it has no other hard link.
     pub(super) fn finish(self, found: &Metadata) -> Option<(Sha256, File)> {
         let own = self.file.metadata().ok()?;
         let same = own.dev() == found.dev() && own.ino() == found.ino() && own.nlink() == 1;
@@ -81,8 +83,8 @@ impl Grown {
     }
 }
 
-/// Takes `length` bytes from `input` and adds them. All are taken off, also when there is nothing to
-/// add them to or no room: the next message follows them.
+/// Reads `length` bytes from `input` and appends them to the file. All bytes are consumed even if
+/// the file could not be opened or the disk is full, because the next message follows them.
 pub(crate) async fn receive<R: AsyncRead + Unpin>(
     begun: HostResult<Grown>,
     input: &mut R,

@@ -1,8 +1,8 @@
-//! Hashes of programs and archives, remembered from run to run. To hash a program is most of the work of a run that
-//! changes nothing, and takes seconds on a small board.
+//! Caches the hashes of programs and archives between runs. Hashing a program is most of the work
+//! in a run that changes nothing, and takes seconds on a single-board computer.
 //!
-//! A note holds as long as the boot and all that the file system says of the file are the same. It is a
-//! cache: whatever is wrong with it, the file is hashed again.
+//! A cache entry is valid as long as the boot ID and the file's metadata are unchanged. If an entry
+//! is invalid for any reason, the file is hashed again.
 
 use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
@@ -15,37 +15,39 @@ use super::{failed, make_private_directory, replace_private, unix_ms};
 use crate::digest::Sha256;
 use crate::protocol::error::HostResult;
 
-/// Smaller files are hashed sooner than a note is written.
+/// The minimum file size for caching. Hashing a smaller file is faster than writing a cache entry.
 const BYTES_MIN: u64 = 4 * 1024 * 1024;
 
-/// Extensions of the image archives that K3s imports, which have hundreds of megabytes.
+/// The extensions of the image archives that K3s imports, which are hundreds of megabytes in size.
 const ARCHIVES: [&str; 8] = ["tar", "zst", "tzst", "gz", "tgz", "bz2", "tbz", "lz4"];
 
-/// A file that changed so lately may change again within the same tick of its file system's clock.
+/// The minimum file age for caching. A newer file could change again within the same tick of the
+/// file system's clock.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
-/// Where hashes are remembered; by default nowhere.
+/// An on-disk cache of file hashes. The default value caches nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hashes {
     directory: Option<PathBuf>,
-    /// That of the program that runs here, which nobody can write to while it does.
+    /// The hash of the running program, which cannot be modified while it runs.
     own: Option<String>,
 }
 
 impl Hashes {
-    /// Notes are kept in `directory`, which only this user may write to, or who can become this user.
+    /// Creates a cache in `directory`, which must be writable only by this user and those who can
+    /// become this user.
     pub(crate) fn kept_in(directory: Option<PathBuf>) -> Self {
         Self { directory, own: None }
     }
 
-    /// Those of an executor that was pushed and found to have this hash: its directory is ours, and goes
-    /// with it.
+    /// Creates the cache for a pushed executor whose hash was verified as `sha256`. Entries are
+    /// stored in the executor's directory, which we own and which is removed with it.
     pub(crate) fn of_executor(sha256: &str) -> Self {
         let directory = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.into()));
         Self { directory, own: Some(sha256.to_owned()) }
     }
 
-    /// SHA-256 of a file's content, hex.
+    /// Returns the hex-encoded SHA-256 of a file's content.
     pub(crate) fn of(&self, path: &Path) -> HostResult<String> {
         self.of_when(path, unix_ms())
     }
@@ -63,7 +65,7 @@ impl Hashes {
         Ok(sha256)
     }
 
-    /// Notes the hash of the file that was `found` at `path`.
+    /// Caches the hash of the file at `path`, whose metadata is `found`.
     pub(super) fn remember(&self, path: &Path, found: &Metadata, sha256: &str) {
         let Some((directory, (note, stamp))) = self.directory.as_ref().zip(self.note(path, found))
         else {
@@ -72,11 +74,11 @@ impl Hashes {
         let kept = make_private_directory(directory)
             .and_then(|()| replace_private(&note, format!("{stamp}{sha256}").as_bytes()));
         if let Err(error) = kept {
-            tracing::debug!(%error, "a hash is not remembered");
+            tracing::debug!(%error, "cannot cache a file hash");
         }
     }
 
-    /// What is remembered of `path`, if that is still the file that was `found`.
+    /// Returns the cached hash of `path`, if the entry still matches the metadata `found`.
     pub(crate) fn known(&self, path: &Path, found: &Metadata) -> Option<String> {
         let is_same = |own: Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
         if self.own.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {
@@ -88,8 +90,8 @@ impl Hashes {
         hex::decode(sha256).is_ok_and(|bytes| bytes.len() == 32).then(|| sha256.to_owned())
     }
 
-    /// Where the note of a program or an archive is, and how it begins. Other files have none: a
-    /// database that is written through a mapping changes while its times do not.
+    /// Returns the path and expected prefix of the cache entry for a program or archive. Other
+    /// files are not cached: a memory-mapped database can change without its timestamps changing.
     fn note(&self, path: &Path, found: &Metadata) -> Option<(PathBuf, String)> {
         let is_archive = path.extension().is_some_and(|end| ARCHIVES.iter().any(|it| end == *it));
         if found.len() < BYTES_MIN || (found.mode() & 0o111 == 0 && !is_archive) {

@@ -1,4 +1,4 @@
-//! Looking at files without changing anything.
+//! Read-only file inspection.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _};
@@ -14,15 +14,16 @@ use crate::host::users;
 use crate::protocol::error::HostResult;
 use crate::protocol::{HostError, HostErrorKind, Inode, Observed, PathFacts, PathKind};
 
-/// Most files that are listed at once.
+/// The maximum number of entries in a recursive listing.
 const TREE_ENTRIES_MAX: usize = 100_000;
 
-/// What is at `path`; `None` when nothing is.
+/// Returns facts about `path`, or `None` if it does not exist.
 pub(crate) fn stat(path: &str, follow: bool, hash: bool) -> HostResult<Option<PathFacts>> {
     stat_by(path, follow, hash.then_some(&Hashes::default()))
 }
 
-/// The same; a file is hashed if there are `hashes`, which may know it already.
+/// Returns facts about `path`, like `stat`. If `hashes` is given, a regular file is also hashed,
+/// using that cache.
 pub(crate) fn stat_by(
     path: &str,
     follow: bool,
@@ -38,7 +39,7 @@ pub(crate) fn stat_by(
         _ => PathKind::Other,
     };
     let sha256 = match (kind, hashes) {
-        // What this user may not read is none of a task's business but to name it.
+        // A file that this user cannot read is still reported, without a hash.
         (PathKind::File, Some(hashes)) => hashes.of(path).map(Some).or_else(unreadable)?,
         _ => None,
     };
@@ -88,7 +89,8 @@ fn inode(path: &Path, found: &fs::Metadata) -> Inode {
     }
 }
 
-/// What is at `root` and up to `depth` levels below it, by path; `None` when nothing is there.
+/// Lists `root` and everything up to `depth` levels below it, by path. Returns `None` if `root`
+/// does not exist.
 pub(crate) fn tree(
     root: &str,
     depth: u32,
@@ -110,7 +112,7 @@ fn below(
 ) -> HostResult<()> {
     let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
     let names = match names(directory) {
-        // A directory that may not be read, or is none, has nothing to show.
+        // Treat an unreadable directory, or a path that is not a directory, as empty.
         Err(error) if matches!(error.kind, HostErrorKind::Permission | HostErrorKind::Other) => {
             None
         }
@@ -134,12 +136,12 @@ fn below(
     Ok(())
 }
 
-/// Paths that `pattern` fits, sorted.
+/// Returns the sorted paths that match `pattern`.
 pub(crate) fn glob(pattern: &str) -> HostResult<Vec<String>> {
     absolute(pattern)?;
     let bad =
-        |error: ::glob::PatternError| HostError::other(format!("bad pattern {pattern}: {error}"));
-    // As Python and the shell have it: a star is no leading dot.
+        |error: ::glob::PatternError| HostError::other(format!("invalid pattern {pattern}: {error}"));
+    // As in Python and the shell, `*` does not match a leading dot.
     let options = ::glob::MatchOptions {
         require_literal_leading_dot: true,
         require_literal_separator: true,
@@ -148,14 +150,14 @@ pub(crate) fn glob(pattern: &str) -> HostResult<Vec<String>> {
     let found = ::glob::glob_with(pattern, options).map_err(bad)?;
     let mut paths: Vec<String> =
         found.flatten().map(|path| path.to_string_lossy().into_owned()).collect();
-    // A dangling link is there, too, and a name may have brackets that were meant as they are.
+    // Also match a dangling symlink, or a name that contains literal brackets.
     if paths.is_empty() && lstat(Path::new(pattern))?.is_some() {
         paths.push(pattern.to_owned());
     }
     Ok(paths)
 }
 
-/// A file's hash in hex; empty when there is none.
+/// Returns a file's hex-encoded hash, or an empty string if the file does not exist.
 pub(crate) fn digest(path: &str, algorithm: &str) -> HostResult<String> {
     let path = absolute(path)?;
     let mut hasher = Digester::of(algorithm)?;
@@ -173,7 +175,7 @@ pub(crate) fn digest(path: &str, algorithm: &str) -> HostResult<String> {
     Ok(hasher.finish())
 }
 
-/// One of the algorithms that playbooks name.
+/// A hasher for one of the checksum algorithms that playbooks can name.
 pub(crate) struct Digester(Box<dyn sha2::digest::DynDigest + Send>);
 
 impl Digester {
@@ -186,9 +188,9 @@ impl Digester {
             "sha384" => Box::new(sha2::Sha384::default()),
             "sha512" => Box::new(sha2::Sha512::default()),
             other => {
-                let message = format!("{other:?} is no algorithm that is known for checksums");
+                let message = format!("unknown checksum algorithm {other:?}");
                 return Err(HostError::other(message)
-                    .hint("md5, sha1, sha224, sha256, sha384 and sha512 are"));
+                    .hint("use md5, sha1, sha224, sha256, sha384 or sha512"));
             }
         }))
     }
@@ -210,22 +212,23 @@ fn followed(path: &Path) -> HostResult<Option<fs::Metadata>> {
         {
             Ok(None)
         }
-        Err(error) => Err(HostError::io("look at", path.display(), &error)),
+        Err(error) => Err(HostError::io("stat", path.display(), &error)),
     }
 }
 
-/// Opens a regular file for reading. A pipe in its place must not hold the executor up.
+/// Opens a regular file for reading. The open is non-blocking, so that a FIFO at the path cannot
+/// hang the executor.
 fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
     OpenOptions::new().read(true).custom_flags(flags).open(path)
 }
 
-/// SHA-256 of a file's content, hex.
+/// Returns the hex-encoded SHA-256 of a file's content.
 pub(crate) fn hash_file(path: &Path) -> HostResult<String> {
     open(path).and_then(Sha256::of_all).map(hex::encode).map_err(failed("read", path))
 }
 
-/// A regular file's content; `None` when nothing is there.
+/// Reads a regular file. Returns `None` if it does not exist.
 pub(crate) fn content(path: &str, bytes_max: u64) -> HostResult<Option<Bytes>> {
     let path = absolute(path)?;
     let file = match open(path) {
@@ -237,10 +240,11 @@ pub(crate) fn content(path: &str, bytes_max: u64) -> HostResult<Option<Bytes>> {
         }
         Err(error) => return Err(HostError::io("read", path.display(), &error)),
     };
-    if !file.metadata().map_err(failed("look at", path))?.is_file() {
+    if !file.metadata().map_err(failed("stat", path))?.is_file() {
         return Err(HostError::other(format!("{} is not a regular file", path.display())));
     }
-    // One byte more than wanted tells a longer file, also one that says it has no length (/proc).
+    // Read one extra byte to detect an oversized file, even one that reports a length of 0 (as in
+    // `/proc`).
     let mut bytes = Vec::new();
     file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes).map_err(failed("read", path))?;
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > bytes_max {
@@ -250,7 +254,8 @@ pub(crate) fn content(path: &str, bytes_max: u64) -> HostResult<Option<Bytes>> {
     Ok(Some(Bytes::from(bytes)))
 }
 
-/// Up to `bytes_max` bytes of a regular file from `offset` on; `None` when nothing is there.
+/// Reads up to `bytes_max` bytes of a regular file, starting at `offset`. Returns `None` if the
+/// file does not exist.
 pub(crate) fn part(path: &str, offset: u64, bytes_max: u32) -> HostResult<Option<Bytes>> {
     let path = absolute(path)?;
     let file = match open(path) {
@@ -258,7 +263,7 @@ pub(crate) fn part(path: &str, offset: u64, bytes_max: u32) -> HostResult<Option
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(HostError::io("read", path.display(), &error)),
     };
-    if !file.metadata().map_err(failed("look at", path))?.is_file() {
+    if !file.metadata().map_err(failed("stat", path))?.is_file() {
         return Err(HostError::other(format!("{} is not a regular file", path.display())));
     }
     let mut file = file;
@@ -268,7 +273,7 @@ pub(crate) fn part(path: &str, offset: u64, bytes_max: u32) -> HostResult<Option
     Ok(Some(Bytes::from(bytes)))
 }
 
-/// Names in a directory, sorted; `None` when it is not there.
+/// Returns the sorted names in a directory, or `None` if it does not exist.
 pub(crate) fn names(path: &str) -> HostResult<Option<Vec<String>>> {
     let path = absolute(path)?;
     let entries = match fs::read_dir(path) {
@@ -285,18 +290,19 @@ pub(crate) fn names(path: &str) -> HostResult<Option<Vec<String>>> {
     Ok(Some(names))
 }
 
-/// Free space of the file system that holds `path`, or would.
+/// Returns the free space of the file system that contains `path`, or would contain it once
+/// created.
 pub(crate) fn space(path: &str) -> HostResult<Observed> {
     let path = absolute(path)?;
     let existing = path.ancestors().find(|part| part.exists()).unwrap_or(Path::new("/"));
     let found = rustix::fs::statvfs(existing)
-        .map_err(|error| HostError::io("look at", existing.display(), &error.into()))?;
+        .map_err(|error| HostError::io("stat", existing.display(), &error.into()))?;
     let access = rustix::fs::access(existing, rustix::fs::Access::WRITE_OK);
     let writable = access.map_err(|error| match error {
         rustix::io::Errno::ROFS => format!("{} is on a read-only file system", existing.display()),
         other => {
             let why = std::io::Error::from(other);
-            format!("{} is not writable for this user: {why}", existing.display())
+            format!("{} is not writable by this user: {why}", existing.display())
         }
     });
     Ok(Observed::Space {

@@ -1,7 +1,7 @@
-//! Files: what is there, and putting, linking, moving and removing things.
+//! File operations: inspecting, writing, linking, moving and removing.
 //!
-//! Every function here blocks. Paths are absolute and without `..`, so that what a plan shows is
-//! what is touched.
+//! All functions in this module block. Paths must be absolute and free of `..`, so that a plan
+//! shows exactly which paths are touched.
 
 mod grow;
 mod hashes;
@@ -32,10 +32,10 @@ use crate::host::users;
 use crate::protocol::error::HostResult;
 use crate::protocol::{HostError, HostErrorKind};
 
-/// Permission bits: `rwx` three times and the three special ones.
+/// The permission bits: `rwx` for user, group and others, plus setuid, setgid and sticky.
 const MODE_BITS: u32 = 0o7777;
 
-/// Who shall own something; `None` leaves it.
+/// The desired owner and group of a file. `None` leaves the current value unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Owner {
     user: Option<u32>,
@@ -43,7 +43,7 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Numbers for these names.
+    /// Resolves user and group names to numeric IDs.
     pub(crate) async fn find(user: Option<&str>, group: Option<&str>) -> HostResult<Self> {
         let user = match user {
             Some(name) => Some(users::user_id(name).await?),
@@ -56,8 +56,8 @@ impl Owner {
         Ok(Self { user, group })
     }
 
-    /// What is left of it once `current` is taken as given: nothing is asked of the kernel for what
-    /// is right already, as an ordinary user may not ask.
+    /// Returns only the IDs that differ from `current`. This avoids a redundant `chown`, which an
+    /// unprivileged user may not be allowed to make.
     fn beyond(self, current: &fs::Metadata) -> Self {
         Self {
             user: self.user.filter(|user| *user != current.uid()),
@@ -74,7 +74,7 @@ impl Owner {
     }
 }
 
-/// `path` if it is absolute, has no `..` and no NUL.
+/// Returns `path` if it is absolute and contains neither `..` nor NUL.
 pub(crate) fn absolute(path: &str) -> HostResult<&Path> {
     let parts = Path::new(path);
     let fine = parts.is_absolute()
@@ -86,7 +86,7 @@ pub(crate) fn absolute(path: &str) -> HostResult<&Path> {
     Err(HostError::other(format!("{path:?} is not an absolute path without `..`")))
 }
 
-/// Milliseconds since 1970 by this host's clock.
+/// Returns this host's time in milliseconds since the Unix epoch.
 pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -96,63 +96,63 @@ fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> HostEr
     move |error| HostError::io(what, path.display(), &error)
 }
 
-/// What is at `path` itself, not where a link leads; `None` when nothing is.
+/// Returns the metadata of `path` without following symlinks, or `None` if it does not exist.
 fn lstat(path: &Path) -> HostResult<Option<fs::Metadata>> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(Some(found)),
-        // `ENOTDIR` too: below a file there is nothing.
+        // `ENOTDIR` also means that the path does not exist: one of its parents is a file.
         Err(error)
             if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
         {
             Ok(None)
         }
-        Err(error) => Err(HostError::io("look at", path.display(), &error)),
+        Err(error) => Err(HostError::io("stat", path.display(), &error)),
     }
 }
 
-/// The directory that a thing is in.
+/// Returns the parent directory of `path`.
 fn parent(path: &Path) -> HostResult<&Path> {
     path.parent().ok_or_else(|| HostError::other(format!("{} has no parent", path.display())))
 }
 
-/// Makes names in `directory` outlive a power cut.
+/// Syncs `directory` so that its entries survive a power failure.
 fn sync_directory(directory: &Path) -> HostResult<()> {
     let file = File::open(directory).map_err(failed("open", directory))?;
     match file.sync_all() {
-        // Some file systems have no such operation for directories.
+        // Some file systems do not support syncing directories.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
-        other => other.map_err(failed("write out", directory)),
+        other => other.map_err(failed("sync", directory)),
     }
 }
 
-/// A name beside `path` that nothing has.
+/// Returns an unused temporary name in the same directory as `path`.
 pub(crate) fn temporary_beside(path: &Path) -> HostResult<PathBuf> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("file");
-    // The longest name is 255 bytes; what is added has 24.
+    // A file name is limited to 255 bytes, and the prefix and suffix add 24.
     let kept: String = name.chars().take(50).collect();
     Ok(parent(path)?.join(format!(".{kept}.k3sup-{:016x}", rand::random::<u64>())))
 }
 
-/// A new file that only we may read, from birth.
+/// Creates a new file that only this user can read from the moment it exists.
 fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Makes the file `path` with `content`, 0600, complete at once; an error when there is one.
+/// Atomically creates `path` with `content` and mode 0600. Fails if the file already exists.
 pub(crate) fn create_new(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary_beside(path).map_err(io::Error::other)?;
     let made = write_private(&temporary, content).and_then(|()| fs::hard_link(&temporary, path));
-    // A link of its own now, or never wanted.
+    // The temporary name is no longer needed, whether or not linking succeeded.
     let _ = fs::remove_file(&temporary);
     made
 }
 
-/// Replaces the file `path` by one with `content`, 0600.
+/// Replaces `path` with a file that has `content` and mode 0600.
 pub(crate) fn replace_private(path: &Path, content: &[u8]) -> HostResult<()> {
     let temporary = temporary_beside(path)?;
     let made = write_private(&temporary, content).and_then(|()| fs::rename(&temporary, path));
     made.map_err(|error| {
-        // Nothing of ours stays; it may never have been made.
+        // Clean up the temporary file, which may never have been created.
         let _ = fs::remove_file(&temporary);
         HostError::io("write", path.display(), &error)
     })
@@ -164,41 +164,42 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Makes a directory and its missing parents, those that are made 0700.
+/// Creates a directory and any missing parents, each with mode 0700.
 pub(crate) fn make_private_directory(path: &Path) -> HostResult<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(failed("make directory", path))
+        .map_err(failed("create directory", path))
 }
 
-/// Makes a directory, or corrects its mode and owner. Parents that are missing are made with the same
-/// mode and owner, as Ansible's `file` makes them; those that are there stay as they are.
+/// Creates a directory, or corrects its mode and owner. As in Ansible's `file` module, missing
+/// parents are created with the same mode and owner, and existing parents are left unchanged.
 pub(crate) fn make_directory(path: &str, mode: u32, owner: Owner) -> HostResult<()> {
     let path = absolute(path)?;
     match fs::metadata(path) {
         Ok(found) if found.is_dir() => {}
         Ok(_) => {
-            return Err(HostError::other(format!("{} is there and no directory", path.display())));
+            return Err(HostError::other(format!("{} exists but is not a directory", path.display())));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return make_with_parents(path, mode, owner);
         }
-        Err(error) => return Err(HostError::io("make directory", path.display(), &error)),
+        Err(error) => return Err(HostError::io("create directory", path.display(), &error)),
     }
     correct(path, Some(mode), owner)?;
     sync_directory(parent(path).unwrap_or(path))
 }
 
-/// Each is 0700 until its owner and mode are set, whatever the umask.
+/// Creates `path` and its missing parents. Each has mode 0700, regardless of the umask, until its
+/// owner and mode are set.
 fn make_with_parents(path: &Path, mode: u32, owner: Owner) -> HostResult<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|part| !part.exists()).collect();
     for directory in missing.into_iter().rev() {
         match DirBuilder::new().mode(0o700).create(directory) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => {}
-            Err(error) => return Err(HostError::io("make directory", directory.display(), &error)),
+            Err(error) => return Err(HostError::io("create directory", directory.display(), &error)),
         }
         correct(directory, Some(mode), owner)?;
         sync_directory(parent(directory).unwrap_or(directory))?;
@@ -206,7 +207,7 @@ fn make_with_parents(path: &Path, mode: u32, owner: Owner) -> HostResult<()> {
     Ok(())
 }
 
-/// Corrects mode and owner of what is there; of a symbolic link only the owner can be.
+/// Sets the mode and owner of an existing path. For a symbolic link, only the owner can be set.
 pub(crate) fn set_attributes(path: &str, mode: Option<u32>, owner: Owner) -> HostResult<()> {
     let path = absolute(path)?;
     let Some(found) = lstat(path)? else {
@@ -216,14 +217,15 @@ pub(crate) fn set_attributes(path: &str, mode: Option<u32>, owner: Owner) -> Hos
     if found.is_symlink() && mode.is_some() {
         let message =
             format!("{} is a symbolic link, which has no mode of its own", path.display());
-        return Err(HostError::other(message).hint("name what it points to"));
+        return Err(HostError::other(message).hint("specify the link's target instead"));
     }
     correct(path, mode, owner)
 }
 
-/// Owner first: the kernel takes special bits away when the owner changes.
+/// Sets the owner and then the mode, because the kernel clears the setuid and setgid bits when the
+/// owner changes.
 fn correct(path: &Path, mode: Option<u32>, owner: Owner) -> HostResult<()> {
-    let found = fs::symlink_metadata(path).map_err(failed("look at", path))?;
+    let found = fs::symlink_metadata(path).map_err(failed("stat", path))?;
     let owner = owner.beyond(&found);
     if !owner.is_empty() {
         let (user, group) = owner.ids();
@@ -239,42 +241,44 @@ fn correct(path: &Path, mode: Option<u32>, owner: Owner) -> HostResult<()> {
     Ok(())
 }
 
-/// Makes a symbolic link. Another link there is replaced at once; anything else is left alone.
+/// Creates a symbolic link, atomically replacing an existing link. Any other kind of file at `path`
+/// is left untouched.
 pub(crate) fn link(path: &str, target: &str) -> HostResult<()> {
     let path = absolute(path)?;
     if lstat(path)?.is_some_and(|found| !found.is_symlink()) {
-        let message = format!("{} is there and no symbolic link", path.display());
+        let message = format!("{} exists but is not a symbolic link", path.display());
         return Err(HostError::other(message).hint("move or remove it first"));
     }
     let temporary = temporary_beside(path)?;
-    std::os::unix::fs::symlink(target, &temporary).map_err(failed("make link", path))?;
+    std::os::unix::fs::symlink(target, &temporary).map_err(failed("create link", path))?;
     fs::rename(&temporary, path).map_err(|error| {
-        // Nothing of ours stays.
+        // Clean up the temporary link.
         let _ = fs::remove_file(&temporary);
-        HostError::io("make link", path.display(), &error)
+        HostError::io("create link", path.display(), &error)
     })?;
     sync_directory(parent(path)?)
 }
 
-/// Makes `path` another name of the file `target`, in the place of a file or link that is there.
+/// Creates `path` as a hard link to `target`, replacing an existing file or link.
 pub(crate) fn hard_link(path: &str, target: &str) -> HostResult<()> {
     let (path, target) = (absolute(path)?, absolute(target)?);
     if lstat(path)?.is_some_and(|found| found.is_dir()) {
         return Err(HostError::other(format!("{} is a directory", path.display())));
     }
     let temporary = temporary_beside(path)?;
-    fs::hard_link(target, &temporary).map_err(failed("make link", path))?;
+    fs::hard_link(target, &temporary).map_err(failed("create link", path))?;
     fs::rename(&temporary, path).map_err(|error| {
-        // Nothing of ours stays.
+        // Clean up the temporary link.
         let _ = fs::remove_file(&temporary);
-        HostError::io("make link", path.display(), &error)
+        HostError::io("create link", path.display(), &error)
     })?;
-    // Where both names are the same file already, renaming leaves the temporary one.
+    // If both names already refer to the same file, the rename leaves the temporary name in place.
     let _ = fs::remove_file(&temporary);
     sync_directory(parent(path)?)
 }
 
-/// Sets when a file was read and written last, in seconds since 1970; 0 is now.
+/// Sets a file's access and modification times, in seconds since the Unix epoch. 0 means the
+/// current time.
 pub(crate) fn set_times(
     path: &str,
     accessed: Option<u64>,
@@ -291,12 +295,13 @@ pub(crate) fn set_times(
         .map_err(|error| HostError::io("set the times of", path.display(), &error.into()))
 }
 
-/// Removes a file, a link, or a directory with all in it; nothing there is fine.
+/// Removes a file, a link or a directory tree. A missing path is not an error.
 pub(crate) fn remove(path: &str) -> HostResult<()> {
     let path = absolute(path)?;
-    // `/` and what is directly in it is the system's: a wrong variable must not take it away.
+    // Protect `/` and its direct children, so that a wrong variable cannot delete a system
+    // directory.
     if path.components().count() < 3 {
-        let message = format!("{} is not removed: it belongs to the system", path.display());
+        let message = format!("refusing to remove {}: it belongs to the system", path.display());
         return Err(HostError::other(message));
     }
     let Some(found) = lstat(path)? else { return Ok(()) };
@@ -309,15 +314,15 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
     }
 }
 
-/// Renames within a file system; what is at `to` already is never replaced.
+/// Renames a path within a file system. Never replaces an existing `to`.
 pub(crate) fn rename(from: &str, to: &str) -> HostResult<()> {
     let (from, to) = (absolute(from)?, absolute(to)?);
     let taken =
-        || HostError::other(format!("cannot move {}: {} is there", from.display(), to.display()));
+        || HostError::other(format!("cannot move {}: {} already exists", from.display(), to.display()));
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => {}
         Err(rustix::io::Errno::EXIST) => return Err(taken()),
-        // The file system does not know the flag.
+        // The file system does not support the flag.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
             if lstat(to)?.is_some() {
                 return Err(taken());

@@ -1,4 +1,5 @@
-//! Putting a file: a temporary one beside it, complete, owned and on disk, takes its place at once.
+//! Writes files atomically: a temporary file next to the destination is filled, given its owner,
+//! synced and then renamed into place.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -19,20 +20,21 @@ use crate::host::serve::blocking;
 use crate::protocol::error::HostResult;
 use crate::protocol::{Change, CommandSpec, Done, FileContent, HostError};
 
-/// There when SELinux is on.
+/// A path that exists only if SELinux is enabled.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
-/// How long a command may take to say whether a file is good, in milliseconds.
+/// The timeout for a `validate` command, in milliseconds.
 const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 
-/// Makes [`Change::PutFile`]; of what has grown beside its place, if that is what it shall be.
+/// Applies [`Change::PutFile`]. Uses the partial file `grown` if it was uploaded for this
+/// destination.
 pub(crate) async fn put(
     change: Change,
     grown: &mut Option<Grown>,
     hashes: &Hashes,
 ) -> HostResult<Done> {
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
-        return Err(HostError::other("not the putting of a file"));
+        return Err(HostError::other("expected a `PutFile` change"));
     };
     let owner = Owner::find(owner.as_deref(), group.as_deref()).await?;
     let shown = path.clone();
@@ -52,7 +54,7 @@ pub(crate) async fn put(
     let kept = blocking(move || {
         let path = absolute(&path)?;
         let kept = place(temporary, path, backup)?;
-        // Where times are whole seconds, the next task could change the file unseen.
+        // With whole-second timestamps, a change by the next task could go undetected.
         let found = lstat(path)?.filter(|found| found.ctime_nsec() != 0);
         if let Some((sha256, found)) = sha256.zip(found) {
             hashes.remember(path, &found, &sha256);
@@ -66,15 +68,17 @@ pub(crate) async fn put(
     Ok(kept.map_or(Done::Ok, |path| Done::Kept(path.display().to_string())))
 }
 
-/// Gives a new file the label that SELinux's policy has for its path: it was made with its directory's.
+/// Applies the SELinux policy's label for `path` to a new file, which was created with its
+/// directory's label.
 async fn label(path: String) {
     let argv = vec!["restorecon".to_owned(), path];
     let spec = CommandSpec { argv, timeout_ms: VALIDATE_TIMEOUT_MS, ..CommandSpec::default() };
-    // Without the program, or for a path that the policy does not know, the directory's will do.
+    // If `restorecon` is missing or the policy does not cover the path, the directory's label is
+    // good enough.
     let _ = commands::run(&spec).await;
 }
 
-/// Asks the command `validate` whether the file that is to become `path` is good.
+/// Runs the `validate` command on the temporary file that will replace `path`.
 async fn check(validate: &[String], temporary: &Path, path: &str) -> HostResult<()> {
     if validate.is_empty() {
         return Ok(());
@@ -88,16 +92,16 @@ async fn check(validate: &[String], temporary: &Path, path: &str) -> HostResult<
     }
     let said = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
     let said = said.map(|text| text.trim().replace(&*name, path)).join("\n");
-    let why = if output.timed_out { "it took too long" } else { said.trim() };
+    let why = if output.timed_out { "timed out" } else { said.trim() };
     let command = validate.join(" ").replace("%s", path);
-    Err(HostError::other(format!("`{command}` refuses what {path} would become: {why}"))
+    Err(HostError::other(format!("`{command}` rejected the new content of {path}: {why}"))
         .hint("the old file is still in place"))
 }
 
-/// A file that is removed unless it found its place.
+/// A temporary file that is removed on drop unless it was moved into place.
 struct Temporary {
     path: PathBuf,
-    /// Nothing is at its place yet.
+    /// Whether the destination does not exist yet.
     is_new: bool,
     placed: bool,
 }
@@ -105,13 +109,13 @@ struct Temporary {
 impl Drop for Temporary {
     fn drop(&mut self) {
         if !self.placed {
-            // What cannot be removed was reported as a failure to write already.
+            // The write failure has already been reported, so ignore a failure to clean up.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Writes what `path` shall become beside it, complete and on disk.
+/// Writes the new content of `path` to a temporary file next to it and syncs that file to disk.
 fn write(
     path: &str,
     content: &FileContent,
@@ -129,7 +133,7 @@ fn write(
     if lstat(directory)?.is_none() {
         let missing = io::Error::from(io::ErrorKind::NotFound);
         return Err(HostError::io("write into", directory.display(), &missing)
-            .hint("make the directory first"));
+            .hint("create the directory first"));
     }
     let name = temporary_beside(path)?;
     let (file, mut temporary) = match content {
@@ -154,13 +158,13 @@ fn write(
     Ok(temporary)
 }
 
-/// Whether `from` is the file that grew beside `path`, to become it.
+/// Returns whether `from` is the partial file that was uploaded for `path`.
 fn is_part_of(from: &str, path: &Path) -> bool {
     path.to_str().and_then(|path| from.strip_prefix(path)) == Some(PART_ENDING)
 }
 
-/// The grown file `from` itself under the temporary `name`, not copied. It must be what we made: who
-/// may write to the directory may have put something else there.
+/// Renames the uploaded file `from` to the temporary `name` instead of copying it. Verifies that it
+/// is the file we wrote, because anyone with write access to the directory could have replaced it.
 fn take(
     from: &Path,
     sha256: &str,
@@ -171,14 +175,14 @@ fn take(
     let temporary = Temporary { path: name, placed: false, is_new: false };
     let found = fs::symlink_metadata(&temporary.path).map_err(failed("take", from))?;
     let Some((hasher, file)) = grown.and_then(|grown| grown.finish(&found)) else {
-        let message = format!("{} is not what was pushed", from.display());
-        return Err(HostError::other(message).hint("run again: it is then pushed afresh"));
+        let message = format!("{} is not the file that was uploaded", from.display());
+        return Err(HostError::other(message).hint("run again to restart the upload"));
     };
     verified(hasher, sha256, from)?;
     Ok((file, temporary))
 }
 
-/// Gives a complete file its name, and tells where the old one is kept.
+/// Renames the finished file into place and returns the path of the backup, if one was made.
 fn place(mut temporary: Temporary, path: &Path, backup: bool) -> HostResult<Option<PathBuf>> {
     let is_kept = backup && lstat(path)?.is_some_and(|before| before.is_file());
     let kept = is_kept.then(|| keep(path)).transpose()?;
@@ -194,7 +198,7 @@ fn fill(file: &mut File, content: &FileContent, hashes: &Hashes, path: &Path) ->
             file.write_all(text.0.expose().as_bytes()).map_err(failed("write", path))
         }
         FileContent::Local { path: from, .. } => {
-            Err(HostError::other(format!("{from} is on the control machine and was not sent")))
+            Err(HostError::other(format!("{from} is on the control node and was not uploaded")))
         }
         FileContent::CopyOf { path: from, sha256 } => {
             copy(file, absolute(from)?, sha256, hashes, path)
@@ -213,7 +217,7 @@ fn copy(to: &mut File, from: &Path, sha256: &str, hashes: &Hashes, path: &Path) 
         if is_known(&source) {
             return Ok(());
         }
-        return Err(HostError::other(format!("{} changed while it was copied", from.display()))
+        return Err(HostError::other(format!("{} changed while it was being copied", from.display()))
             .hint("run again"));
     }
     let mut hasher = Sha256::default();
@@ -244,18 +248,18 @@ fn verified(hasher: Sha256, sha256: &str, from: &Path) -> HostResult<()> {
     }
     let from = from.display();
     Err(HostError::other(format!(
-        "{from} is not what it should be: its SHA-256 is {found}, expected {sha256}"
+        "checksum mismatch for {from}: its SHA-256 is {found}, expected {sha256}"
     ))
-    .hint("run again: it is then pushed afresh"))
+    .hint("run again to restart the upload"))
 }
 
-/// The owner that was asked for, else that of the file that is replaced.
+/// Sets the requested owner, falling back to the owner of the file being replaced.
 fn own(file: &File, before: Option<&fs::Metadata>, asked: Owner, path: &Path) -> HostResult<()> {
     let wanted = Owner {
         user: asked.user.or(before.map(fs::Metadata::uid)),
         group: asked.group.or(before.map(fs::Metadata::gid)),
     };
-    let current = file.metadata().map_err(failed("look at", path))?;
+    let current = file.metadata().map_err(failed("stat", path))?;
     let wanted = wanted.beyond(&current);
     if wanted.is_empty() {
         return Ok(());
@@ -265,9 +269,9 @@ fn own(file: &File, before: Option<&fs::Metadata>, asked: Owner, path: &Path) ->
         .map_err(|error| HostError::io("set the owner of", path.display(), &error.into()))
 }
 
-/// Gives `file` the label that SELinux knows the old one by: a program whose label is that of its
-/// directory may do less, or more, than it should. Without SELinux there is none, and who may not set
-/// one gets the directory's.
+/// Copies the SELinux label of `old` to `file`. With its directory's label, a program could get
+/// fewer or more privileges than intended. Without SELinux there is no label, and a user who cannot
+/// set labels gets the directory's.
 fn keep_label(file: &File, old: &Path) {
     const NAME: &str = "security.selinux";
     let mut label = [0; 1024];
@@ -277,8 +281,8 @@ fn keep_label(file: &File, old: &Path) {
     }
 }
 
-/// Keeps the old file beside it under a name with the date: a second name for it, so that at no
-/// time there is none.
+/// Backs up the old file under a timestamped name in the same directory. The backup is a hard link,
+/// so the original path never disappears.
 fn keep(path: &Path) -> HostResult<PathBuf> {
     let format = format_description!("[year]-[month]-[day]T[hour][minute][second]Z");
     let date = OffsetDateTime::now_utc().format(&format).unwrap_or_default();
@@ -288,8 +292,8 @@ fn keep(path: &Path) -> HostResult<PathBuf> {
         let kept = path.with_file_name(format!("{name}.{date}{suffix}~"));
         match fs::hard_link(path, &kept) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            other => return other.map(|()| kept).map_err(failed("keep a copy of", path)),
+            other => return other.map(|()| kept).map_err(failed("back up", path)),
         }
     }
-    Err(HostError::other(format!("too many copies of {} are kept", path.display())))
+    Err(HostError::other(format!("too many backups of {} already exist", path.display())))
 }

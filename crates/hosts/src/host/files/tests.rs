@@ -28,7 +28,7 @@ fn names_in(path: &Path) -> Vec<String> {
     names(&text(path)).unwrap().unwrap()
 }
 
-/// Puts a file that did not grow before.
+/// Writes a file without a prior partial upload.
 async fn put(change: Change) -> HostResult<()> {
     super::put(change, &mut None, &Hashes::default()).await.map(drop)
 }
@@ -71,7 +71,7 @@ async fn a_file_that_is_replaced_keeps_its_selinux_label() {
     let path = directory.path().join("k3s");
     std::fs::write(&path, "old").unwrap();
     if rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty()).is_err() {
-        eprintln!("SKIPPED: only root may label files, and not on every file system");
+        eprintln!("SKIPPED: setting SELinux labels requires root and a file system that supports them");
         return;
     }
     put(put_of(&path, FileContent::Bytes("new".into()), 0o755)).await.unwrap();
@@ -151,12 +151,12 @@ async fn what_cannot_be_put_says_why() {
         let error = put(put_of(Path::new(path), bytes("x"), 0o600)).await.unwrap_err();
         assert!(error.message.contains("absolute path"), "{error}");
     }
-    // /proc takes no files, whoever asks.
+    // Nobody can create files in `/proc`, not even root.
     let error = put(put_of(Path::new("/proc/k3sup-test"), bytes("x"), 0o600)).await.unwrap_err();
     assert!(error.message.contains("/proc/k3sup-test"), "{error}");
 }
 
-/// A small file system of our own; needs root and mounts. Its own test says when it cannot.
+/// A small private tmpfs. Mounting it requires root, and tests report a skip if that fails.
 struct Mount(tempfile::TempDir);
 
 impl Mount {
@@ -170,7 +170,7 @@ impl Mount {
         if status.is_ok_and(|status| status.success()) {
             return Some(Self(dir));
         }
-        eprintln!("SKIPPED: no file system can be mounted here (needs root)");
+        eprintln!("SKIPPED: cannot mount a file system here (requires root)");
         None
     }
 }
@@ -208,7 +208,7 @@ async fn grow(so_far: Option<Grown>, part: &str, offset: u64, bytes: &str) -> Ho
     let length = u32::try_from(bytes.len()).unwrap();
     let mut input = bytes.as_bytes();
     let grown = receive(Grown::at(so_far, part.to_owned(), offset).await, &mut input, length).await;
-    assert!(input.is_empty(), "what was sent is taken off, whatever becomes of it");
+    assert!(input.is_empty(), "the input is consumed even if the write fails");
     grown
 }
 
@@ -217,9 +217,9 @@ async fn a_part_that_belongs_elsewhere_is_refused_and_taken_off() {
     let dir = tempfile::tempdir().unwrap();
     let part = format!("{}{PART_ENDING}", text(&dir.path().join("long")));
     let refused = |grown: HostResult<Grown>| grown.err().unwrap().to_string();
-    assert!(refused(grow(None, &part, 3, "two").await).contains("has not grown to 3 bytes"));
+    assert!(refused(grow(None, &part, 3, "two").await).contains("at offset 3"));
     let other = grow(None, &format!("{part}x"), 0, "one").await.unwrap();
-    assert!(refused(grow(Some(other), &part, 3, "two").await).contains("has not grown"));
+    assert!(refused(grow(Some(other), &part, 3, "two").await).contains("cannot continue the upload"));
     let nowhere = format!("{}/no/such{PART_ENDING}", text(dir.path()));
     assert!(grow(None, &nowhere, 0, "one").await.is_err());
 }
@@ -240,7 +240,7 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
     assert_eq!((fs::read_to_string(&path).unwrap().as_str(), mode(&path)), ("onetwo", 0o640));
     assert_eq!(names_in(dir.path()), ["long"]);
 
-    // Damaged, or not ours: what is there stays, and nothing else is left.
+    // A corrupt or substituted upload leaves the destination unchanged and no other file behind.
     let mut so_far = Some(grow(None, &part, 0, "other").await.unwrap());
     assert!(
         super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default()).await.is_err()
@@ -262,7 +262,7 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
                 .is_err()
         );
         exchange();
-        assert!(put(put_of(&path, grown(), 0o640)).await.is_err(), "by another session");
+        assert!(put(put_of(&path, grown(), 0o640)).await.is_err(), "a partial file from another session is rejected");
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "onetwo");
     assert_eq!(names_in(dir.path()), ["elsewhere", "long"]);
@@ -336,7 +336,7 @@ fn a_move_never_replaces() {
     fs::write(&from, "x").unwrap();
     fs::write(&to, "kept").unwrap();
     let error = rename(&text(&from), &text(&to)).unwrap_err();
-    assert!(error.message.contains("is there"), "{error}");
+    assert!(error.message.contains("already exists"), "{error}");
     fs::remove_file(&to).unwrap();
     rename(&text(&from), &text(&to)).unwrap();
     assert_eq!(names_in(dir.path()), ["to"]);

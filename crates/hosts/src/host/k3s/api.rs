@@ -1,8 +1,8 @@
-//! Requests to the Kubernetes API with the credentials of a host's K3s node.
+//! Requests to the Kubernetes API with the credentials of the host's K3s node.
 //!
-//! They go over HTTPS directly, because each start of `k3s kubectl` takes up to a second. kubectl
-//! remains the fallback for a kubeconfig or a certificate that only it understands. Errors have
-//! kubectl's wording on both paths.
+//! Requests use HTTPS directly, because starting `k3s kubectl` takes up to a second each time.
+//! kubectl is the fallback for a kubeconfig or certificate that only it can parse. Errors use
+//! kubectl's wording in both cases.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -20,10 +20,10 @@ use crate::error::chain;
 use crate::pki::{KeyPairPem, tls};
 use crate::secret::Secret;
 
-/// Time limit of one request.
+/// The timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The start of the error for a request that the API server answered with a failure.
+/// The prefix of the error message for a request that the API server rejected.
 pub(super) const SERVER_ERROR: &str = "Error from server";
 
 /// Returns the object or list at `path`.
@@ -36,7 +36,7 @@ pub(super) async fn create(node: &K3sNode, path: &str, object: &Json) -> Result<
     request(node, Method::POST, path, Some(object)).await
 }
 
-/// Deletes the object or collection at `path`. One that does not exist is no error.
+/// Deletes the object or collection at `path`. A missing object is not an error.
 pub(super) async fn delete(node: &K3sNode, path: &str) -> Result<(), String> {
     match request(node, Method::DELETE, path, None).await {
         Err(error) if !has_reason(&error, "NotFound") => Err(error),
@@ -55,7 +55,8 @@ async fn request(
     path: &str,
     body: Option<&Json>,
 ) -> Result<Json, String> {
-    // Without its binary a node counts as not installed, whatever still runs. kubectl's path says so.
+    // A node without its binary counts as not installed, even if it is still running. The kubectl
+    // fallback reports that.
     let endpoint = Endpoint::of(&node.kubeconfig).filter(|_| Path::new(&node.binary).exists());
     let direct = match endpoint {
         Some(endpoint) => endpoint.send(method.clone(), path, body).await?,
@@ -90,7 +91,7 @@ struct Endpoint {
 
 impl Endpoint {
     /// Reads a kubeconfig as K3s writes it: one cluster, and one user with a client certificate.
-    /// The administrator's has the PEM texts inline, the kubelet's names their files.
+    /// The administrator's kubeconfig has the PEM data inline, while the kubelet's refers to files.
     fn of(kubeconfig: &str) -> Option<Self> {
         let text = std::fs::read_to_string(kubeconfig).ok()?;
         let config = crate::yaml::parse(kubeconfig, &text).ok()?.root().to_json();
@@ -121,7 +122,8 @@ impl Endpoint {
         Some(Self { client: client.build().ok()?, url })
     }
 
-    /// Returns the response's body, or `None` if the request was not sent and kubectl may do better.
+    /// Returns the response body, or `None` if the request was not sent and should be retried with
+    /// kubectl.
     async fn send(
         &self,
         method: Method,
@@ -135,7 +137,7 @@ impl Endpoint {
         let response = match request.send().await {
             Ok(response) => response,
             Err(error) if error.is_timeout() => {
-                return Err("the API server does not answer in time".to_owned());
+                return Err("the request to the API server timed out".to_owned());
             }
             Err(error) if is_refused(&error) => {
                 return Err(format!("the connection to the server {} was refused", self.url));
@@ -156,7 +158,7 @@ impl Endpoint {
     }
 }
 
-/// Returns whether nothing listens at the server's address.
+/// Returns whether the connection was refused.
 fn is_refused(error: &reqwest::Error) -> bool {
     let first: &(dyn std::error::Error + 'static) = error;
     std::iter::successors(Some(first), |cause| cause.source())

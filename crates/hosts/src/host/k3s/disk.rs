@@ -1,4 +1,4 @@
-//! What K3s's data directory says, without a running node.
+//! Reads cluster state from K3s's data directory, without a running node.
 
 use std::fs;
 use std::path::Path;
@@ -12,17 +12,20 @@ use crate::pki::token;
 use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
 
-/// A cluster whose CA is not on the disk: it belongs to some cluster, and to none that is known.
+/// The cluster ID used when the CA is missing from disk: the data belongs to a cluster that cannot
+/// be identified.
 const UNKNOWN_CLUSTER: &str = "unknown";
 
-/// How many digits of the CA's hash stand for the cluster: K3s keeps no number of it on disk.
+/// The number of digits of the CA hash that serve as the cluster ID. K3s stores no cluster ID on
+/// disk.
 const CLUSTER_DIGITS: usize = 16;
 
-/// To [`crate::protocol::Read::K3sDisk`]. Blocks. `None` when the server has no datastore of its
-/// own. A member's name stands for its number, which is only in the store.
+/// Handles [`crate::protocol::Read::K3sDisk`]. Blocks the thread. Returns `None` if the server has
+/// no local datastore. The member name is used as the member ID, because the real ID exists only in
+/// the store.
 pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     let db = Path::new(data_dir).join("server/db");
-    // `member/wal` is what K3s itself takes for "initialized" (`pkg/etcd/etcd.go`).
+    // K3s itself treats `member/wal` as the sign of an initialized datastore (`pkg/etcd/etcd.go`).
     let datastore = if db.join("etcd/member/wal").is_dir() {
         Datastore::Etcd
     } else if db.join("state.db").is_file() {
@@ -52,22 +55,24 @@ pub(crate) fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     }))
 }
 
-/// When the host's kubelet was last started, in seconds since 1970; `None` when it never was. K3s writes its
-/// kubeconfig anew just before each start (`pkg/agent/config/config.go`).
+/// Returns when the host's kubelet last started, in seconds since the Unix epoch, or `None` if it
+/// never did. K3s rewrites the kubelet's kubeconfig just before each start
+/// (`pkg/agent/config/config.go`).
 pub(super) fn kubelet_start(data_dir: &str) -> Option<u64> {
     let written = fs::metadata(Path::new(data_dir).join("agent/kubelet.kubeconfig")).ok()?;
     let since = written.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(since.as_secs())
 }
 
-/// Which reset made the store, if one of ours did. What cannot be read is no mark: it is reset again then.
+/// Returns the ID of the restore that last reset the store, if k3sup-rs performed one. An
+/// unreadable marker counts as missing, so the store is reset again.
 fn mark(data_dir: &str) -> Option<String> {
     let text = fs::read(Path::new(data_dir).join(K3S_MARK)).ok()?;
     serde_json::from_slice::<K3sMark>(&text).ok().map(|mark| mark.restore_id)
 }
 
-/// The hash of the cluster's CA as K3s's token has it (`pkg/clientaccess/token.go`): of the file when
-/// it holds one certificate, else of the root's DER.
+/// Returns the hash of the cluster's CA as it appears in a K3s token (`pkg/clientaccess/token.go`):
+/// the hash of the file if it holds one certificate, otherwise that of the root certificate's DER.
 pub(super) fn ca_hash(data_dir: &str) -> Option<String> {
     let paths = ["server/tls/server-ca.crt", "agent/server-ca.crt"];
     let text = paths.iter().find_map(|path| fs::read(Path::new(data_dir).join(path)).ok())?;
@@ -99,7 +104,7 @@ mod tests {
         let seen = || disk(root.to_str().unwrap()).unwrap();
         assert_eq!(seen(), None);
         put(root, "server/tls/server-ca.crt", "not really a certificate\n");
-        assert_eq!(seen(), None, "certificates alone are no data");
+        assert_eq!(seen(), None, "certificates alone are not a datastore");
         put(root, "server/db/state.dqlite/1", "");
         assert_eq!(seen().unwrap().datastore, Datastore::Dqlite);
         put(root, "server/db/state.db", "");
@@ -113,6 +118,6 @@ mod tests {
         put(root, "server/db/etcd/tombstone", "");
         assert!(seen().unwrap().removed);
         fs::remove_file(root.join("server/tls/server-ca.crt")).unwrap();
-        assert_eq!(seen().unwrap().cluster_id, "unknown", "still data, never overwritten");
+        assert_eq!(seen().unwrap().cluster_id, "unknown", "data without a CA is still reported, so it is never overwritten");
     }
 }

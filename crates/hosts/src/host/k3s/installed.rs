@@ -1,4 +1,4 @@
-//! The K3s that is installed on the host, from its files.
+//! Detects K3s installations from the host's files.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -6,20 +6,20 @@ use std::path::Path;
 use crate::cluster::k3s::installed::{Files, Installed, find};
 use crate::limits::YAML_BYTES_MAX;
 
-/// Every K3s on the host. Blocks.
+/// Returns all K3s installations on the host. Blocks the thread.
 pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<Installed> {
     let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
     find(&Disk, root.trim_end_matches('/'), hostname)
 }
 
-/// The host's own files. One that cannot be read counts as one that is not there: whoever may not
-/// read K3s's files cannot work on the host either.
+/// The host's file system. An unreadable file is treated as missing, because a user who cannot read
+/// K3s's files cannot manage the host either.
 pub(super) struct Disk;
 
 impl Files for Disk {
     fn text(&self, path: &str) -> Option<String> {
         let file = std::fs::File::open(path).ok()?;
-        // A pipe or a device has no end.
+        // Reading a pipe or a device might never finish.
         if !file.metadata().ok()?.is_file() {
             return None;
         }

@@ -1,9 +1,9 @@
-//! The host's K3s node: what its disk says, how the cluster looks to it, removing a member, and a new
-//! token.
+//! Operations on the host's K3s node: reading its disk state and its view of the cluster, removing
+//! a member and rotating the token.
 //!
-//! It is asked as a person on the host would: the API with the credentials that K3s keeps
-//! there, and the store with the certificates that K3s's own apiserver uses. Nothing is made for it
-//! and nothing is left behind.
+//! The node is accessed as an administrator on the host would access it: the API with the
+//! credentials that K3s stores there, and the store with the certificates of K3s's API server. No
+//! credentials are created and nothing is left behind.
 
 mod api;
 pub(crate) mod authorities;
@@ -34,36 +34,36 @@ pub(crate) use disk::disk;
 pub(crate) use installed::installed;
 pub(super) use store::tls_files as store_tls_files;
 
-/// How long one question to the API may take, in milliseconds; the process may be slow to start.
+/// The timeout for one API request, in milliseconds. It allows for a slow process start.
 const ASK_TIMEOUT_MS: u64 = 30_000;
 
-/// How often readiness is asked for while waiting.
+/// The interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long K3s may take to remove the member of a deleted node before the store is told itself, and then to
-/// let go of the node. The controller that does it may have to be taken over from the server that is
-/// gone: its lease ends after 45 s (wrangler `leader/leader.go`).
+/// The time that K3s gets to remove a deleted node's member before the member is removed from the
+/// store directly, and then again to release the node. The responsible controller may first have to
+/// fail over from the lost server, whose lease expires after 45 s (wrangler `leader/leader.go`).
 const REMOVAL_TIME: Duration = Duration::from_secs(90);
 
-/// A kubelet tells how its node is when it starts, at each change, and this often at least (kubelet's
-/// `nodeStatusReportFrequency`).
+/// The maximum interval between a kubelet's node status reports (`nodeStatusReportFrequency`). A
+/// kubelet also reports at startup and on every change.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Nodes in one answer: with their lists of images they are up to 30 KiB each.
+/// The number of nodes per page. With its image list, a node is up to 30 KiB.
 const PAGE: usize = 20;
 
-/// The cluster as the host's node sees it; `None` when none answers.
+/// Returns the cluster as the host's node sees it, or `None` if the node does not respond.
 pub(crate) async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
     Ok(look(node).await.ok().map(Box::new))
 }
 
-/// Waits until the host's node is ready or the time is over: then says why it is not.
+/// Waits until the host's node is ready. On timeout, returns the reason that it is not ready.
 pub(crate) async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
     let end = Instant::now() + Duration::from_millis(timeout_ms);
     loop {
         let reason = match look(node).await {
             Ok(view) if view.ready => return Ok(()),
-            Ok(view) => view.not_ready_reason.unwrap_or_else(|| "it gives no reason".into()),
+            Ok(view) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
             Err(reason) => reason,
         };
         if Instant::now() + POLL_INTERVAL > end {
@@ -73,23 +73,23 @@ pub(crate) async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String>
     }
 }
 
-/// Makes [`crate::protocol::Change::HandOverK3s`].
+/// Applies [`crate::protocol::Change::HandOverK3s`].
 pub(crate) async fn hand_over(node: &K3sNode) -> HostResult<()> {
     store::hand_over(&node.data_dir)
         .await
-        .map_err(|why| HostError::other(format!("no other server takes over: {why}")))
+        .map_err(|why| HostError::other(format!("cannot transfer leadership to another server: {why}")))
 }
 
-/// To [`crate::protocol::Read::K3sLogEnd`]. Blocks.
+/// Handles [`crate::protocol::Read::K3sLogEnd`]. Blocks the thread.
 pub(crate) fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
     let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
     wal::log_end(std::path::Path::new(data_dir)).map_err(failed)
 }
 
-/// To [`crate::protocol::Read::K3sStoreHash`].
+/// Handles [`crate::protocol::Read::K3sStoreHash`].
 pub(crate) async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
     let failed =
-        |why: String| HostError::other(format!("cannot ask the store for its hash: {why}"));
+        |why: String| HostError::other(format!("cannot get the store hash: {why}"));
     store::hash(data_dir, revision).await.map_err(failed)
 }
 
@@ -99,7 +99,7 @@ async fn look(node: &K3sNode) -> Result<ClusterView, String> {
     } else {
         raw(node, &format!("/api/v1/nodes/{}", node.name)).await.map(|own| vec![own])
     };
-    // A server that only keeps the store comes up before there is an API.
+    // An etcd-only server starts before any API server exists.
     let no_api = nodes.is_err() && !node.duties.api;
     let nodes = if no_api { Vec::new() } else { nodes? };
     let mut seen = view::Seen {
@@ -110,8 +110,9 @@ async fn look(node: &K3sNode) -> Result<ClusterView, String> {
         ..Default::default()
     };
     if node.is_server {
-        // Before 2022 it is refused to administrators: then the store itself is asked. Nodes' annotations would
-        // also name members that only a snapshot knew.
+        // K3s releases before 2022 deny this endpoint to administrators, so fall back to the store.
+        // Node annotations are no alternative: they also list members that existed only in a
+        // snapshot.
         seen.members = match raw(node, "/db/info").await {
             Ok(info) => Some(info),
             Err(_) => store::members(&node.data_dir).await.ok(),
@@ -122,10 +123,11 @@ async fn look(node: &K3sNode) -> Result<ClusterView, String> {
     Ok(view::view(node, &seen))
 }
 
-/// When this executor last ended a service of K3s's, in seconds since 1970.
+/// The time at which this executor last stopped or restarted a K3s service, in seconds since the
+/// Unix epoch.
 static ENDED: AtomicU64 = AtomicU64::new(0);
 
-/// Notes what is about to be done with the service `name`.
+/// Records that `action` is about to be applied to the service `name`.
 pub(crate) fn note(name: &str, action: ServiceAction) {
     let is_k3s = name == "k3s" || name.starts_with("k3s-");
     if is_k3s && matches!(action, ServiceAction::Stop | ServiceAction::Restart) {
@@ -133,13 +135,14 @@ pub(crate) fn note(name: &str, action: ServiceAction) {
     }
 }
 
-/// When the present kubelet started, at the earliest. With OpenRC, and with the agents' units of older
-/// installers, a restart is over before the disk tells of it.
+/// Returns the earliest possible start time of the current kubelet. With OpenRC, and with the agent
+/// units of older installers, a restart returns before it is visible on disk.
 fn kubelet_start(data_dir: &str) -> Option<u64> {
     disk::kubelet_start(data_dir).map(|written| written.max(ENDED.load(Ordering::Relaxed)))
 }
 
-/// Whether it was within [`REPORT_INTERVAL`], by the host's clock. One that was set back meanwhile says no.
+/// Returns whether `unix_s` is within the last [`REPORT_INTERVAL`] by the host's clock. Returns
+/// `false` if the clock has since been set back.
 fn is_recent(unix_s: u64) -> bool {
     let then = UNIX_EPOCH + Duration::from_secs(unix_s);
     then.elapsed().is_ok_and(|since| since < REPORT_INTERVAL)
@@ -154,14 +157,14 @@ async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
             nodes.append(items);
         }
         match page.pointer("/metadata/continue").and_then(Json::as_str) {
-            // It is base64 for URLs.
+            // The token is URL-safe base64, so it needs no escaping.
             Some(token) if !token.is_empty() => after = format!("&continue={token}"),
             _ => return Ok(nodes),
         }
     }
 }
 
-/// A GET of the API server that listens on this host.
+/// Sends a GET request to the API server on this host.
 async fn raw(node: &K3sNode, path: &str) -> Result<Json, String> {
     api::get(node, path).await
 }
@@ -177,10 +180,11 @@ async fn kubectl_with_input(
 ) -> Result<String, String> {
     for needed in [&node.binary, &node.kubeconfig] {
         if !std::path::Path::new(needed).exists() {
-            return Err(format!("{needed} is not there"));
+            return Err(format!("{needed} does not exist"));
         }
     }
-    // It keeps what it learned of the API in the home directory otherwise, also of who asks once.
+    // Without `--cache-dir`, kubectl leaves its discovery cache in the home directory, even after a
+    // single call.
     let first = [
         &node.binary,
         "kubectl",
@@ -198,32 +202,33 @@ async fn kubectl_with_input(
     let said = String::from_utf8_lossy(&output.stderr);
     let said = said.trim().lines().next_back().unwrap_or_default();
     Err(match (output.timed_out, output.truncated, said) {
-        (true, ..) => "the API server does not answer in time".to_owned(),
-        (_, true, _) => "the API server answers too much".to_owned(),
-        (.., "") => format!("kubectl ended with status {}", output.status),
+        (true, ..) => "the request to the API server timed out".to_owned(),
+        (_, true, _) => "the response from the API server is too large".to_owned(),
+        (.., "") => format!("kubectl exited with status {}", output.status),
         (.., said) => said.to_owned(),
     })
 }
 
-/// A `kubectl` that may be repeated, until it succeeds: when the member that goes was the leader, the API does not
-/// answer until there is another.
+/// Retries an idempotent `kubectl` command until it succeeds. If the removed member was the leader,
+/// the API is unavailable until a new leader is elected.
 async fn insist(node: &K3sNode, args: &[&str]) -> Result<(), String> {
     within(REMOVAL_TIME, || async { kubectl(node, args).await.map(|_| true) }).await.map(drop)
 }
 
-/// Removes a member (by its name) with its node: K3s removes the member of a node that is deleted.
-/// What is not there is fine.
+/// Removes the named member and its node. K3s removes a member when its node is deleted. A missing
+/// member or node is not an error.
 pub(crate) async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
     let failed = |why: String| HostError::other(format!("cannot remove member {member}: {why}"));
     let nodes = all_nodes(node).await.map_err(failed)?;
     let Some(name) = view::owner(member, &nodes) else {
-        // To delete the node that it was of would remove the member which that has now.
+        // Deleting the node that used to own this member would remove that node's current member.
         return remove_from_store(node, member).await.map_err(failed);
     };
-    // A finalizer of K3s's holds the node until its member is removed.
+    // A K3s finalizer holds the node until its member is removed.
     let delete = ["delete", "node", name, "--ignore-not-found", "--wait=false"];
     insist(node, &delete).await.map_err(failed)?;
-    // Newer K3s does it with the node. The password of the new life is another one.
+    // Newer K3s releases delete this secret with the node. A reinstalled node has a different
+    // password.
     let secret = format!("{name}.node-password.k3s");
     let forget = ["-n", "kube-system", "delete", "secret", &secret, "--ignore-not-found"];
     insist(node, &forget).await.map_err(failed)?;
@@ -231,7 +236,7 @@ pub(crate) async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
     if !gone.await.map_err(failed)? {
         remove_from_store(node, member).await.map_err(failed)?;
     }
-    // A node that came back before would be deleted while it runs.
+    // Wait for the deletion: a node that rejoined earlier would be deleted while running.
     let is_named =
         |found: &Json| found.pointer("/metadata/name").and_then(Json::as_str) == Some(name);
     let gone = within(REMOVAL_TIME, || async { Ok(!all_nodes(node).await?.iter().any(is_named)) });
@@ -239,18 +244,18 @@ pub(crate) async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
         return Ok(());
     }
     Err(failed(format!("node {name} is still being deleted"))
-        .hint("`kubectl describe node` names the finalizer that holds it"))
+        .hint("`kubectl describe node` shows the finalizer that blocks the deletion"))
 }
 
-/// Tells the store itself to remove a member, if it has it.
+/// Removes a member directly from the store, if it exists.
 async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
     let Some(number) = number_of(node, member).await? else { return Ok(()) };
-    let by_hand = "`etcdctl member remove` with the certificates in server/tls/etcd does it, too";
+    let by_hand = "you can also run `etcdctl member remove` with the certificates in server/tls/etcd";
     store::remove(&node.data_dir, number).await.map_err(|why| format!("{why}; {by_hand}"))
 }
 
-/// Asks until it is so or the time is over; gives which. An answer that fails counts as a no, the last one
-/// does not.
+/// Polls `is_so` until it returns `true` or `time` elapses, and returns the last result. Errors
+/// count as `false`, except on the last attempt.
 async fn within<F>(time: Duration, is_so: impl Fn() -> F) -> Result<bool, String>
 where
     F: Future<Output = Result<bool, String>>,
@@ -265,10 +270,10 @@ where
     }
 }
 
-/// The number of the member called `member`; `None` when there is none.
+/// Returns the ID of the member named `member`, or `None` if there is no such member.
 async fn number_of(node: &K3sNode, member: &str) -> Result<Option<u64>, String> {
     let Ok(info) = raw(node, "/db/info").await else {
-        // An old K3s does not tell; the store does.
+        // Old K3s releases do not serve this endpoint, so query the store.
         return store::number(&node.data_dir, member).await;
     };
     let members = info.get("members").and_then(Json::as_array);

@@ -1,9 +1,9 @@
-//! Finds out whether pods can start on K3s nodes, without pulling an image.
+//! Checks whether pods can start on K3s nodes, without pulling an image.
 //!
 //! The probe is a pod whose image does not exist and must not be pulled. A kubelet creates a pod's
-//! sandbox and network first and looks at the image only then (Kubernetes
-//! `pkg/kubelet/kuberuntime/kuberuntime_manager.go`, `SyncPod`), so its complaint about the image
-//! proves that the runtime and the CNI plugin work.
+//! sandbox and network before it checks the image (Kubernetes
+//! `pkg/kubelet/kuberuntime/kuberuntime_manager.go`, `SyncPod`), so an image error proves that the
+//! runtime and the CNI plugin work.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,20 +22,21 @@ const NAMESPACE: &str = "/api/v1/namespaces/kube-system";
 const PENDING_PODS: &str =
     "/api/v1/pods?fieldSelector=status.phase%3DPending,spec.nodeName%21%3D&limit=200";
 
-/// The kubelets' reports of sandboxes that they could not create.
+/// Events in which kubelets report that they failed to create a sandbox.
 const SANDBOX_EVENTS: &str =
     "/api/v1/events?fieldSelector=reason%3DFailedCreatePodSandBox&limit=500";
 
-/// Reasons for which a container waits once its sandbox runs. Those about pulling occur where the
+/// The waiting reasons that imply a running sandbox. The pull-related ones occur if the
 /// `AlwaysPullImages` admission plugin overrides the probe's pull policy.
 const IMAGE_REASONS: [&str; 3] = ["ErrImageNeverPull", "ErrImagePull", "ImagePullBackOff"];
 
-/// How often the deletion of a probe is tried.
+/// The number of attempts to delete a probe pod.
 const DELETE_ATTEMPTS: usize = 3;
 
-/// Answers [`crate::protocol::Read::K3sSandboxFailures`]; `None` if the API does not answer.
+/// Handles [`crate::protocol::Read::K3sSandboxFailures`]. Returns `None` if the API does not
+/// respond.
 ///
-/// This is only a suspicion: the cause may be in the pod, such as a missing runtime class.
+/// The result is only an indication: the cause may be in the pod, such as a missing runtime class.
 pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
     let pods = api::get(server, PENDING_PODS).await.ok()?;
     let waiting: Vec<&Json> = items(&pods).filter(|pod| !has_sandbox(pod)).collect();
@@ -50,7 +51,7 @@ pub(crate) async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
     Some(nodes.into_iter().map(str::to_owned).collect())
 }
 
-/// Carries out [`crate::protocol::Change::ProbeK3sPods`].
+/// Applies [`crate::protocol::Change::ProbeK3sPods`].
 pub(crate) async fn probe(
     server: &K3sNode,
     targets: Vec<String>,
@@ -66,14 +67,14 @@ pub(crate) async fn probe(
 
 async fn probe_node(server: &K3sNode, target: &str, timeout: Duration) -> PodProbe {
     let deadline = Instant::now() + timeout;
-    // The name is the same in every run, so that one replaces what a killed one left.
+    // Every run uses the same name, so a pod left behind by a killed run is replaced.
     let name = format!("k3sup-rs-probe-{target}");
     let path = format!("{NAMESPACE}/pods/{name}");
     let result = match create(server, &manifest(&name, target, timeout), &path, deadline).await {
         Ok(uid) => watch(server, &path, &uid, deadline).await,
         Err(result) => result,
     };
-    // Also after a failed creation: only its response may have been lost.
+    // Delete the pod even if its creation failed, in case only the response was lost.
     let mut deleted = Ok(());
     for _ in 0..DELETE_ATTEMPTS {
         deleted = api::delete(server, &path).await;
@@ -105,7 +106,8 @@ fn manifest(name: &str, target: &str, timeout: Duration) -> Json {
             "tolerations": [{ "operator": "Exists" }],
             "restartPolicy": "Never",
             "terminationGracePeriodSeconds": 0,
-            // If it is ever left behind it ends, and a finished pod does not block a drain.
+            // If the pod is ever left behind, it terminates, and a finished pod does not block a
+            // drain.
             "activeDeadlineSeconds": timeout.as_secs() + 60,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
@@ -128,7 +130,7 @@ fn manifest(name: &str, target: &str, timeout: Duration) -> Json {
     })
 }
 
-/// Creates the pod and returns its UID, or else the probe's result.
+/// Creates the pod and returns its UID. On failure, returns the probe's result as the error.
 async fn create(
     server: &K3sNode,
     pod: &Json,
@@ -140,7 +142,8 @@ async fn create(
             Ok(created) => return Ok(text(&created, "/metadata/uid").to_owned()),
             Err(error) => error,
         };
-        // A new cluster admits no pod until its controller manager has made the default account.
+        // A new cluster admits no pods until its controller manager has created the default service
+        // account.
         let lacks_account = error.contains("error looking up service account");
         let is_denied = ["Forbidden", "Invalid"].iter().any(|it| api::has_reason(&error, it))
             || error.contains("webhook");
@@ -152,21 +155,21 @@ async fn create(
             return Err(PodProbe::Inconclusive(error));
         }
         if api::has_reason(&error, "AlreadyExists") {
-            // If this fails, so does the next creation, which reports it.
+            // If the deletion fails, the next creation fails too and reports the error.
             let _ = api::delete(server, path).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits for the pod's sandbox. A failure counts only at the deadline: the kubelet tries again, and
-/// on a new node the first attempts fail until the network is set up.
+/// Waits for the pod's sandbox. A failure counts only at the deadline, because the kubelet retries,
+/// and on a new node the first attempts fail until the network is set up.
 async fn watch(server: &K3sNode, path: &str, uid: &str, deadline: Instant) -> PodProbe {
     loop {
         let is_late = Instant::now() >= deadline;
         match api::get(server, path).await {
             Ok(pod) if has_sandbox(&pod) => return PodProbe::Started,
-            // The kubelet did not admit it, for example because the node is full.
+            // The kubelet did not admit the pod, for example because the node is full.
             Ok(pod) if text(&pod, "/status/phase") == "Failed" => {
                 return PodProbe::Inconclusive(text(&pod, "/status/message").to_owned());
             }
@@ -186,7 +189,7 @@ async fn last_warning(server: &K3sNode, uid: &str) -> String {
     let warnings = items(&events).filter(|event| text(event, "/type") == "Warning");
     match warnings.max_by_key(|event| text(event, "/lastTimestamp")) {
         Some(event) => format!("{}: {}", text(event, "/reason"), text(event, "/message")),
-        None => "its sandbox did not start in time, and the kubelet reports no error".to_owned(),
+        None => "the pod sandbox did not start in time, and the kubelet reports no error".to_owned(),
     }
 }
 

@@ -8,8 +8,8 @@ use crate::cluster::layout::K3sNode;
 use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
 
-/// Returns the installation of `node` with every setting in force: flags, environment, configuration
-/// file and all drop-ins. Blocks.
+/// Returns the installation of `node` with all effective settings: flags, environment,
+/// configuration file and all drop-ins. Blocks the thread.
 pub(super) fn effective(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<Installed> {
     let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
     let mut servers = find(&WithOwnDropIns, root.trim_end_matches('/'), &node.name);
@@ -18,8 +18,8 @@ pub(super) fn effective(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<I
     servers.into_iter().next().ok_or_else(|| HostError::other("no K3s server is installed"))
 }
 
-/// The host's files without their header comment. On an adopted server [`find`] skips the drop-ins
-/// that our header marks, but K3s reads them.
+/// The host's files with their header comments stripped. On an adopted server, [`find`] skips
+/// drop-ins that carry our header, although K3s reads them.
 struct WithOwnDropIns;
 
 impl Files for WithOwnDropIns {

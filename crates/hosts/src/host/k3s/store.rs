@@ -1,4 +1,4 @@
-//! K3s's embedded etcd, asked with the certificates that K3s's apiserver uses.
+//! A client for K3s's embedded etcd that uses the certificates of K3s's API server.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,16 +15,16 @@ use crate::rpc::pb::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 
-/// How long one member may take to answer.
+/// The timeout for a request to one member.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What K3s's keys of bootstrap data begin with …
+/// The key prefix of K3s's bootstrap data.
 const BOOTSTRAP: &str = "/bootstrap/";
 
-/// … and the first key behind all of these.
+/// The exclusive end of the bootstrap key range.
 const BOOTSTRAP_END: &str = "/bootstrap0";
 
-/// The local member.
+/// The client URL of the local member.
 const LOCAL: &str = "https://127.0.0.1:2379";
 
 /// Returns the files of the client certificate that K3s's API server uses for etcd.
@@ -38,8 +38,8 @@ fn client(data_dir: &str, endpoint: &str) -> Result<Client, String> {
     connect(&[endpoint.to_owned()], Some(&tls_files(data_dir))).map_err(|error| error.to_string())
 }
 
-/// How each member is, by its `id`. Without certificates (a member that does not run yet) the port
-/// alone is tried.
+/// Returns the health of each member, keyed by `id`. Without certificates (the local member is not
+/// running yet), only checks that the port is reachable.
 pub(super) async fn health(data_dir: &str, members: &[Member]) -> BTreeMap<String, Health> {
     let ask = members.iter().map(|member| health_of(data_dir.to_owned(), member.clone()).boxed());
     let asked: Vec<_> = ask.collect();
@@ -63,7 +63,7 @@ async fn status(client: Client) -> Result<StatusResponse, String> {
     match tokio::time::timeout(TIMEOUT, maintenance.status(StatusRequest {})).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("the request timed out".to_owned()),
     }
 }
 
@@ -74,11 +74,11 @@ async fn reaches(endpoint: &str) -> bool {
     ports::reaches(host.trim_matches(['[', ']']), port, 2_000).await
 }
 
-/// The members as the store itself has them, in the form of K3s's `/db/info`.
+/// Lists the members from the store itself, in the format of K3s's `/db/info`.
 pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
     let mut cluster = client(data_dir, LOCAL)?.cluster;
     let list = cluster.member_list(MemberListRequest { linearizable: false });
-    let late = |_| "the store does not answer in time".to_owned();
+    let late = |_| "the request to the store timed out".to_owned();
     let answer = tokio::time::timeout(TIMEOUT, list).await.map_err(late)?;
     let members = answer.map_err(|status| status.message().to_owned())?.into_inner().members;
     let member = |member: &StoreMember| {
@@ -93,15 +93,15 @@ pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
     Ok(json!({ "members": members.iter().map(member).collect::<Vec<_>>() }))
 }
 
-/// The hash of all keys at `revision`, or at the newest one when it is 0.
+/// Returns the hash of all keys at `revision`, or at the latest revision if `revision` is 0.
 pub(super) async fn hash(data_dir: &str, revision: i64) -> Result<(i64, u32), String> {
     match client(data_dir, LOCAL)?.hash_at(revision).await {
         Some(answer) => answer.map_err(|status| status.message().to_owned()),
-        None => Err("the store does not answer in time".to_owned()),
+        None => Err("the request to the store timed out".to_owned()),
     }
 }
 
-/// The keys under which the store has K3s's bootstrap data, without [`BOOTSTRAP`].
+/// Returns the keys of K3s's bootstrap data in the store, without the [`BOOTSTRAP`] prefix.
 pub(super) async fn bootstrap_keys(data_dir: &str) -> Result<Vec<String>, String> {
     let mut kv = client(data_dir, LOCAL)?.kv;
     let request = RangeRequest {
@@ -110,36 +110,36 @@ pub(super) async fn bootstrap_keys(data_dir: &str) -> Result<Vec<String>, String
         keys_only: true,
         ..RangeRequest::default()
     };
-    let late = |_| "the store does not answer in time".to_owned();
+    let late = |_| "the request to the store timed out".to_owned();
     let answer = tokio::time::timeout(TIMEOUT, kv.range(request)).await.map_err(late)?;
     let pairs = answer.map_err(|status| status.message().to_owned())?.into_inner().kvs;
     let name = |key: &[u8]| String::from_utf8_lossy(key).trim_start_matches(BOOTSTRAP).to_owned();
     Ok(pairs.iter().map(|pair| name(&pair.key)).collect())
 }
 
-/// The number of the member called `name`.
+/// Returns the ID of the member named `name`.
 pub(super) async fn number(data_dir: &str, name: &str) -> Result<Option<u64>, String> {
     let mut cluster = client(data_dir, LOCAL)?.cluster;
     let request = MemberListRequest { linearizable: true };
     let answer = tokio::time::timeout(TIMEOUT, cluster.member_list(request))
         .await
-        .map_err(|_| "the store does not answer in time".to_owned())?
+        .map_err(|_| "the request to the store timed out".to_owned())?
         .map_err(|status| status.message().to_owned())?
         .into_inner();
     Ok(answer.members.iter().find(|member| member.name == name).map(|member| member.id))
 }
 
-/// Removes the member with this number.
+/// Removes the member with this ID.
 pub(super) async fn remove(data_dir: &str, id: u64) -> Result<(), String> {
     let mut cluster = client(data_dir, LOCAL)?.cluster;
     tokio::time::timeout(TIMEOUT, cluster.member_remove(MemberRemoveRequest { id }))
         .await
-        .map_err(|_| "the store does not answer in time".to_owned())?
+        .map_err(|_| "the request to the store timed out".to_owned())?
         .map_err(|status| status.message().to_owned())
         .map(drop)
 }
 
-/// Lets another voter lead, if the local member does.
+/// Transfers leadership to another voter if the local member is the leader.
 pub(super) async fn hand_over(data_dir: &str) -> Result<(), String> {
     let client = client(data_dir, LOCAL)?;
     let (mut cluster, mut maintenance) = (client.cluster.clone(), client.maintenance.clone());
@@ -148,18 +148,19 @@ pub(super) async fn hand_over(data_dir: &str) -> Result<(), String> {
     if own.leader != id {
         return Ok(());
     }
-    let late = |_| "the store does not answer in time".to_owned();
+    let late = |_| "the request to the store timed out".to_owned();
     let list = cluster.member_list(MemberListRequest { linearizable: false });
     let list = tokio::time::timeout(TIMEOUT, list).await.map_err(late)?;
     let members = list.map_err(|status| status.message().to_owned())?.into_inner().members;
-    let mut last = "no other member votes".to_owned();
-    // One that is down is refused by the store or never takes over: the next one is asked.
+    let mut last = "there is no other voting member".to_owned();
+    // If a member is down, the store rejects the transfer or it never completes, so try the next
+    // member.
     for heir in members.iter().filter(|member| member.id != id && !member.is_learner) {
         let moved = maintenance.move_leader(MoveLeaderRequest { target_id: heir.id });
         match tokio::time::timeout(TIMEOUT, moved).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => status.message().clone_into(&mut last),
-            Err(_) => "the store does not answer in time".clone_into(&mut last),
+            Err(_) => "the request to the store timed out".clone_into(&mut last),
         }
     }
     Err(last)

@@ -1,9 +1,9 @@
-//! K3s's token on a server: which one the cluster has, and another in its place.
+//! Identifies and rotates the K3s token on a server.
 //!
-//! K3s keeps the token's password, and encrypts what a server needs to enter the cluster with it: the
-//! store has that under a key that names the token. A new token is asked for as `k3s token rotate` does,
-//! with a PUT to the server, but over a connection of our own: that command has both tokens among its
-//! arguments, where every user of the host can read them.
+//! K3s stores the token's password and uses it to encrypt the bootstrap data that a server needs to
+//! join. The store holds that data under a key derived from the token. Rotation sends a PUT to the
+//! server, as `k3s token rotate` does, but over our own connection: that command takes both tokens
+//! as arguments, where every user on the host can read them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,50 +20,52 @@ use crate::protocol::HostError;
 use crate::protocol::error::HostResult;
 use crate::secret::Secret;
 
-/// Where a server takes a new token (`pkg/server/handlers/router.go`).
+/// The path of the server's token rotation endpoint (`pkg/server/handlers/router.go`).
 const PATH: &str = "/v1-k3s/token";
 
-/// How long it may take: the store is written to.
+/// The timeout for the rotation request, which writes to the store.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long `k3s token rotate` waits until all members of the store know (`pkg/cli/token/token.go`).
+/// The time that `k3s token rotate` waits for the change to reach all store members
+/// (`pkg/cli/token/token.go`).
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// To [`crate::protocol::Read::K3sTokenHash`]: what the store says; without an etcd on this server,
-/// what K3s keeps on its disk.
+/// Handles [`crate::protocol::Read::K3sTokenHash`]. Reads the hash from the store or, if this
+/// server has no etcd, derives it from the token on disk.
 pub(crate) async fn hash(data_dir: &str) -> HostResult<String> {
     let there = |path: &str| Path::new(data_dir).join(path).exists();
     if !there("server/db/etcd/member") || !there("server/tls/etcd/client.crt") {
         return Ok(short_hash(&kept(data_dir)?));
     }
-    let failed = |why| HostError::other(format!("cannot ask the store for its token: {why}"));
+    let failed = |why| HostError::other(format!("cannot read the token hash from the store: {why}"));
     let keys = store::bootstrap_keys(data_dir).await.map_err(failed)?;
     match keys.as_slice() {
         [key] => Ok(key.clone()),
-        [] => Err(HostError::other("the store has no bootstrap data of K3s")),
+        [] => Err(HostError::other("the store has no K3s bootstrap data")),
         several => {
             let several = several.join(", ");
-            Err(HostError::other(format!("the store has bootstrap data of two tokens: {several}"))
+            Err(HostError::other(format!("the store has bootstrap data for multiple tokens: {several}"))
                 .hint(
-                    "remove /bootstrap/… of the one that is over with etcdctl, then run it again",
+                    "remove the obsolete token's /bootstrap/… key with etcdctl, then run \
+                         the command again",
                 ))
         }
     }
 }
 
-/// Makes [`crate::protocol::Change::RotateK3sToken`].
+/// Applies [`crate::protocol::Change::RotateK3sToken`].
 pub(crate) async fn rotate(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
     put(data_dir, supervisor, new).await?;
     tokio::time::sleep(SETTLING).await;
     if hash(data_dir).await? == short_hash(new) {
         return Ok(());
     }
-    Err(HostError::other("K3s said that it took the new token, and the store has not")
-        .hint("restart K3s on this server, then run it again"))
+    Err(HostError::other("K3s accepted the new token, but the store was not updated")
+        .hint("restart K3s on this server, then run the command again"))
 }
 
 async fn put(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
-    let failed = |why: String| HostError::other(format!("K3s takes no new token: {why}"));
+    let failed = |why: String| HostError::other(format!("K3s did not accept the new token: {why}"));
     let ca = Path::new(data_dir).join("server/tls/server-ca.crt");
     let ca = std::fs::read_to_string(&ca)
         .map_err(|error| HostError::io("read", ca.display(), &error))?;
@@ -75,24 +77,27 @@ async fn put(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
     let answer = asked.map_err(|error| failed(format!("{supervisor}: {}", chain(&error))))?;
     match answer.status {
         200 => Ok(()),
-        // It shows what it was started with, and writes the file before all else.
-        401 | 403 => Err(failed("it does not know the token on its own disk".to_owned())
-            .hint("an earlier attempt broke off: restart K3s on this server, then run it again")),
-        404 => Err(failed("the K3s that runs has no such request".to_owned())
-            .hint("is it older than its binary? `k3sup-rs restart` starts the newer one")),
+        // K3s authenticates with the token that it was started with, but a rotation writes the
+        // token file first.
+        401 | 403 => Err(failed("the server rejects the token stored on its own disk".to_owned())
+            .hint("an earlier attempt was interrupted: restart K3s on this server, then run the \
+                 command again")),
+        404 => Err(failed("the running K3s does not support token rotation".to_owned())
+            .hint("the running K3s may be older than the installed binary; `k3sup-rs restart` \
+                 starts the newer one")),
         status => Err(failed(format!("status {status}: {}", said(&answer.text())))
-            .hint("restart K3s on this server, then run it again")),
+            .hint("restart K3s on this server, then run the command again")),
     }
 }
 
-/// The words of an answer in which K3s tells of an error: a Kubernetes `Status`, or plain text.
+/// Extracts the message from a K3s error response, which is a Kubernetes `Status` or plain text.
 fn said(text: &str) -> String {
     let status: Option<serde_json::Value> = serde_json::from_str(text).ok();
     let message = status.and_then(|status| Some(status.get("message")?.as_str()?.to_owned()));
     message.unwrap_or_else(|| text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// The password that K3s keeps on its disk.
+/// Reads the token password that K3s stores on disk.
 fn kept(data_dir: &str) -> HostResult<Secret> {
     let path = Path::new(data_dir).join("server/token");
     let text = std::fs::read_to_string(&path).map(Zeroizing::new);

@@ -1,4 +1,4 @@
-//! From what K3s answers to the cluster's view. Pure.
+//! Builds the cluster view from K3s's responses. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -11,52 +11,54 @@ use crate::cluster::safety::node_of;
 use crate::cluster::view::{ClusterView, MemberView, NodeView};
 use crate::rpc::pb::etcdserverpb::StatusResponse;
 
-/// Label and role of a server with embedded etcd.
+/// The prefix of the labels that give a node's roles.
 const ROLE_LABEL: &str = "node-role.kubernetes.io/";
 
-/// K3s's annotation with the name of a node's member (`pkg/etcd/etcd.go`).
+/// The K3s annotation that holds the name of a node's etcd member (`pkg/etcd/etcd.go`).
 const MEMBER_ANNOTATION: &str = "etcd.k3s.cattle.io/node-name";
 
-/// … and with its address.
+/// The K3s annotation that holds the address of a node's etcd member.
 const ADDRESS_ANNOTATION: &str = "etcd.k3s.cattle.io/node-address";
 
-/// What stands for a leader that is there but not known by name.
+/// The placeholder for a leader that exists but whose name is unknown.
 const SOME_LEADER: &str = "unknown";
 
-/// What was answered.
+/// The responses from which the cluster view is built.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     /// Node objects.
     pub(super) nodes: Vec<Json>,
-    /// The answer to `/db/info`.
+    /// The response to `/db/info`.
     pub(super) members: Option<Json>,
-    /// How each member is, by name.
+    /// The health of each member, by name.
     pub(super) health: BTreeMap<String, Health>,
     /// The CA's hash.
     pub(super) ca_hash: Option<String>,
-    /// No API server answers, and this one is none: the store alone says how it is.
+    /// Whether no API server responds and this server does not run one. Readiness then depends on
+    /// the store alone.
     pub(super) no_api: bool,
-    /// When this host's kubelet was started, if that was lately: what the cluster knows of the node may be
-    /// older. In seconds since 1970.
+    /// The start time of this host's kubelet in seconds since the Unix epoch, if it started
+    /// recently. The node's status in the cluster may predate that start.
     pub(super) kubelet_start: Option<u64>,
 }
 
 /// A member of K3s's store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Member {
-    /// What the store calls it. That names the host where K3s of before October 2021 made it, and the
-    /// node elsewhere (`pkg/etcd/etcd.go`, `setName`); a member keeps it for life.
+    /// The member's name in the store, which never changes. It is based on the host name if K3s
+    /// created the member before October 2021, and otherwise on the node name (`pkg/etcd/etcd.go`,
+    /// `setName`).
     pub(super) id: String,
-    /// The same after its node.
+    /// The member's name, based on the name of its node.
     pub(super) name: String,
     pub(super) peer_urls: Vec<String>,
     pub(super) client_urls: Vec<String>,
     pub(super) is_learner: bool,
-    /// etcd's ID, when the source of the list has it.
+    /// The etcd member ID, if the source of the member list provides it.
     number: Option<u64>,
 }
 
-/// How a member is.
+/// The health and Raft status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {
     pub(super) answers: bool,
@@ -68,12 +70,12 @@ pub(super) struct Health {
     applied: u64,
     db_bytes: Option<u64>,
     version: Option<String>,
-    /// Alarms that stand, in etcd's words.
+    /// The active alarms, as etcd reports them.
     errors: Vec<String>,
 }
 
 impl Health {
-    /// Of a member of which only that is known.
+    /// Returns the health of a member for which only reachability is known.
     pub(super) fn reachable(answers: bool) -> Self {
         Self { answers, ..Self::default() }
     }
@@ -94,7 +96,7 @@ impl Health {
     }
 }
 
-/// The members: as the server tells them, or else as the nodes' annotations do.
+/// Returns the members that the server reports, falling back to the nodes' annotations.
 pub(super) fn members(seen: &Seen) -> Vec<Member> {
     let told = seen.members.as_ref().and_then(|info| info.get("members")).and_then(Json::as_array);
     if let Some(told) = told {
@@ -103,7 +105,8 @@ pub(super) fn members(seen: &Seen) -> Vec<Member> {
     seen.nodes.iter().filter_map(annotated).collect()
 }
 
-/// The node whose member is called `id`. By the node's word, or by the name where no node says anything else.
+/// Returns the node that owns the member `id`. Uses the nodes' annotations, and falls back to the
+/// member's name unless an annotation contradicts it.
 pub(super) fn owner<'a>(id: &'a str, nodes: &'a [Json]) -> Option<&'a str> {
     let name = |node: &'a Json| text(node, "/metadata/name");
     let of =
@@ -115,7 +118,7 @@ pub(super) fn owner<'a>(id: &'a str, nodes: &'a [Json]) -> Option<&'a str> {
     (!is_other).then(|| node_of(id))
 }
 
-/// The member's name, `<node>-<8 hex>`, after its `node`.
+/// Returns the member name `<node>-<8 hex>` for `node`, with the suffix of `id`.
 fn named(id: &str, node: &str) -> String {
     let suffix = id.strip_prefix(node_of(id)).unwrap_or_default();
     format!("{node}{suffix}")
@@ -152,7 +155,7 @@ fn annotated(node: &Json) -> Option<Member> {
     })
 }
 
-/// The whole, as `node` sees it.
+/// Builds the cluster view as `node` sees it.
 pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
     let name = node.name.as_str();
     let members = members(seen);
@@ -170,7 +173,7 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
     };
     let learns = |member: &&Member| Some(&member.id) == own_member.as_ref() && member.is_learner;
     let learner = members.iter().find(learns);
-    let reason = reason.or_else(|| learner.map(|_| "its member does not vote yet".to_owned()));
+    let reason = reason.or_else(|| learner.map(|_| "its etcd member does not vote yet".to_owned()));
     let highest = seen.health.values().map(|health| health.index).max().unwrap_or(0);
     let view = |member: &Member| {
         let health = seen.health.get(&member.id).cloned().unwrap_or_default();
@@ -197,7 +200,7 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
         not_ready_reason: reason,
         term: seen.health.values().map(|health| health.term).max().unwrap_or(0),
         revision: seen.health.values().map(|health| health.revision).max().unwrap_or(0),
-        // The API server would not have answered without a quorum.
+        // The API server would not have responded without a quorum.
         leader_id: leader(seen).or_else(|| (!seen.no_api).then(|| SOME_LEADER.to_owned())),
         ca_hash,
         members: members.iter().map(view).collect(),
@@ -207,17 +210,18 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
     }
 }
 
-/// Why the member `own` of a server that only keeps the store does not serve; `None` when it does.
+/// Returns why the member `own` of an etcd-only server is not serving, or `None` if it is.
 fn members_own(seen: &Seen, own: Option<&str>) -> Option<String> {
     let health = own.and_then(|own| seen.health.get(own));
     match health {
-        None => Some("it has no member of the store yet".to_owned()),
-        Some(health) if !health.answers => Some("its member does not answer".to_owned()),
+        None => Some("it has no etcd member yet".to_owned()),
+        Some(health) if !health.answers => Some("its etcd member does not respond".to_owned()),
         Some(_) => None,
     }
 }
 
-/// Alarms that any member tells of, each once. etcd says `memberID:<number> alarm:NOSPACE`.
+/// Returns the deduplicated alarms of all members. etcd formats them as
+/// `memberID:<number> alarm:NOSPACE`.
 fn alarms(seen: &Seen) -> Vec<String> {
     let told = seen.health.values().flat_map(|health| &health.errors);
     let alarm = |text: &String| {
@@ -237,7 +241,7 @@ fn leader(seen: &Seen) -> Option<String> {
     Some(found.0.clone())
 }
 
-/// Why a node is not ready; `None` when it is: `Ready`, and a voter when it is a member.
+/// Returns why a node is not ready, or `None` if it is `Ready` and its member, if any, is a voter.
 fn not_ready(node: &Json) -> Option<String> {
     match condition(node, "Ready") {
         Some(("True", _)) => {}
@@ -245,26 +249,27 @@ fn not_ready(node: &Json) -> Option<String> {
         _ => return Some("the node is not Ready".to_owned()),
     }
     if let Some(("False", message)) = condition(node, "EtcdIsVoter") {
-        return Some(format!("its member does not vote yet: {message}"));
+        return Some(format!("its etcd member does not vote yet: {message}"));
     }
     None
 }
 
-/// Says so when a node's condition is of before its kubelet's `start`: it stays `Ready` for a while when the
-/// kubelet stops, and the new one first says that it is not.
+/// Returns a reason if the node's `Ready` condition predates its kubelet's `start`. A node stays
+/// `Ready` for a while after its kubelet stops, and the new kubelet first reports that it is not
+/// ready.
 fn not_heard(node: &Json, start: u64) -> Option<String> {
     let is_old = heartbeat(node) < start;
-    is_old.then(|| "its kubelet has not said since its start how the node is".to_owned())
+    is_old.then(|| "its kubelet has not reported the node's status since it started".to_owned())
 }
 
-/// When the kubelet last told whether the node is ready, in seconds since 1970.
+/// Returns when the kubelet last reported the `Ready` condition, in seconds since the Unix epoch.
 fn heartbeat(node: &Json) -> u64 {
     let conditions = node.pointer("/status/conditions").and_then(Json::as_array);
     let ready = conditions.into_iter().flatten().find(|entry| text(entry, "/type") == "Ready");
     ready.map_or(0, |entry| unix(text(entry, "/lastHeartbeatTime")))
 }
 
-/// Status and message of a node's condition.
+/// Returns the status and message of a node's condition.
 fn condition<'a>(node: &'a Json, kind: &str) -> Option<(&'a str, &'a str)> {
     let conditions = node.pointer("/status/conditions")?.as_array()?;
     let found = conditions.iter().find(|condition| text(condition, "/type") == kind)?;
@@ -400,7 +405,7 @@ mod tests {
             let nodes = vec![node("s1", "True", None)];
             view(&asked(), &Seen { kubelet_start, ..seen(nodes, None) }).ready
         };
-        assert!(ready(None) && ready(Some(told)), "as soon as it says so");
+        assert!(ready(None) && ready(Some(told)), "ready as soon as the new kubelet reports it");
         assert!(!ready(Some(told + 1)));
     }
 
@@ -417,7 +422,7 @@ mod tests {
     fn a_server_of_the_store_alone_is_ready_before_there_is_an_api() {
         let info = json!({ "members": [{ "name": "s1-0123abcd", "clientURLs": [] }] });
         let mut seen = Seen { no_api: true, ..seen(Vec::new(), Some(info)) };
-        assert!(!view(&asked(), &seen).ready, "its member does not answer yet");
+        assert!(!view(&asked(), &seen).ready, "its member does not respond yet");
         let leads = Health { answers: true, id: 7, leader: 7, ..Health::default() };
         seen.health.insert("s1-0123abcd".to_owned(), leads);
         let view = view(&asked(), &seen);

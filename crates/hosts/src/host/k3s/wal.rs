@@ -1,8 +1,9 @@
-//! The end of an etcd member's log, read from its files, whether etcd runs or not.
+//! Reads the last position of an etcd member's log from its WAL files, whether or not etcd is
+//! running.
 //!
-//! The format is that of etcd's `server/storage/wal`: segments of records, each a length of eight bytes
-//! (its upper byte tells the padding) and a `walpb.Record` with a CRC-32C that goes on from one record to
-//! the next. What follows the first record that is not whole does not count, as for etcd itself.
+//! The format is that of etcd's `server/storage/wal`: segments of records, each with an 8-byte
+//! length (whose top byte encodes the padding) and a `walpb.Record` whose CRC-32C is chained across
+//! records. As in etcd, everything after the first incomplete record is ignored.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -12,10 +13,10 @@ use prost::Message;
 
 use crate::cluster::restore::LogEnd;
 
-/// Where the segments are, under K3s's data directory.
+/// The directory of the WAL segments, relative to K3s's data directory.
 const SEGMENTS: &str = "server/db/etcd/member/wal";
 
-/// Longest record that is read: etcd's own limit is far below.
+/// The maximum record size to read. etcd's own limit is far lower.
 const RECORD_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 const ENTRY: i64 = 2;
@@ -33,7 +34,7 @@ struct Record {
     data: Vec<u8>,
 }
 
-/// `raftpb.Entry`, as far as it tells where it stands.
+/// The fields of `raftpb.Entry` that give its position in the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Entry {
     #[prost(uint64, tag = "2")]
@@ -42,7 +43,7 @@ struct Entry {
     index: u64,
 }
 
-/// `walpb.Snapshot`: the log up to there is in a snapshot.
+/// `walpb.Snapshot`: the position up to which the log is covered by a snapshot.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Snapshot {
     #[prost(uint64, tag = "1")]
@@ -51,14 +52,15 @@ struct Snapshot {
     term: u64,
 }
 
-/// What a segment tells.
+/// The positions of the last entry and the last snapshot in a segment.
 #[derive(Clone, Copy, Debug, Default)]
 struct Told {
     entry: Option<LogEnd>,
     snapshot: Option<LogEnd>,
 }
 
-/// How far the log of the server with this data directory goes; `None` without one. Blocks.
+/// Returns the last log position of the server with this data directory, or `None` if it has no
+/// log. Blocks the thread.
 pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
     let Some(segments) = segments(&data_dir.join(SEGMENTS))? else { return Ok(None) };
     let mut told = Told::default();
@@ -70,13 +72,14 @@ pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
             break;
         }
     }
-    // A member that was sent a snapshot has no entry before it.
+    // A member that received a snapshot has no entries before that snapshot.
     let by_index = |end: &LogEnd| end.index;
     let end = told.entry.into_iter().chain(told.snapshot).max_by_key(by_index);
     Ok(Some(end.unwrap_or_default()))
 }
 
-/// The segments by age; their names begin with their number. `None`: there is no log.
+/// Returns the segments, oldest first (their names start with a sequence number), or `None` if
+/// there is no log.
 fn segments(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -122,7 +125,7 @@ fn read(file: File) -> io::Result<Told> {
     Ok(told)
 }
 
-/// The next record; `None` at the end, also when the last one was cut off.
+/// Reads the next record. Returns `None` at the end of the segment or at a truncated record.
 fn next(file: &mut impl Read, left: &mut u64) -> io::Result<Option<Record>> {
     let Some(rest) = left.checked_sub(8) else { return Ok(None) };
     let mut head = [0; 8];
@@ -131,7 +134,7 @@ fn next(file: &mut impl Read, left: &mut u64) -> io::Result<Option<Record>> {
     let upper = head >> 56;
     let length = head & (u64::MAX >> 8);
     let padding = if upper & 0x80 == 0 { 0 } else { upper & 0x7 };
-    // Segments are made ahead, and zeros until they are written.
+    // Segments are preallocated and contain zeros until they are written.
     if length == 0 || length + padding > rest.min(RECORD_BYTES_MAX) {
         return Ok(None);
     }
@@ -182,11 +185,11 @@ mod tests {
         frame(&mut first, &mut crc, 1, b"metadata");
         frame(&mut first, &mut crc, SNAPSHOT, &Snapshot { index: 5, term: 2 }.encode_to_vec());
         put(root, "0000000000000000-0000000000000000.wal", &first);
-        assert_eq!(end(root), Some((2, 5)), "all of it is in the snapshot that was sent");
+        assert_eq!(end(root), Some((2, 5)), "the received snapshot covers the whole log");
         for index in 6..9 {
             frame(&mut first, &mut crc, ENTRY, &entry(2, index));
         }
-        // Another leader's entry takes the place of one.
+        // An entry from a new leader overwrites an existing one.
         frame(&mut first, &mut crc, ENTRY, &entry(3, 7));
         put(root, "0000000000000000-0000000000000000.wal", &first);
         assert_eq!(end(root), Some((3, 7)));
@@ -201,7 +204,7 @@ mod tests {
         bytes.resize(100_000, 0);
         put(root, "0000000000000001-0000000000000008.wal", &bytes);
         assert_eq!(end(root), Some((3, 9)));
-        // The last one was cut off, or its disk lied.
+        // The last record is truncated or corrupted on disk.
         put(root, "0000000000000001-0000000000000008.wal", &second[..second.len() - 8]);
         assert_eq!(end(root), Some((3, 8)));
         bytes[whole + 12] ^= 1;

@@ -1,9 +1,9 @@
-//! How fast a disk makes small writes durable: what decides how fast, and how steadily, a log can
-//! acknowledge.
+//! Measures the latency of small synchronous writes, which determines how quickly and consistently
+//! a log can acknowledge entries.
 //!
-//! The same as the test that etcd's makers give: `fio --rw=write --ioengine=sync --fdatasync=1
-//! --bs=2300` (<https://etcd.io/docs/latest/faq/>): small writes one after another into a
-//! preallocated file, an fdatasync after each.
+//! This is the test that the etcd maintainers recommend:
+//! `fio --rw=write --ioengine=sync --fdatasync=1 --bs=2300` (<https://etcd.io/docs/latest/faq/>).
+//! It makes small sequential writes to a preallocated file, with an `fdatasync` after each.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -16,29 +16,31 @@ use crate::host::files::absolute;
 use crate::protocol::error::HostResult;
 use crate::protocol::{DiskSpeed, HostError};
 
-/// Bytes in one write: what fio's options above say.
+/// The size of one write in bytes, as in the fio options above.
 const BLOCK_BYTES: usize = 2300;
 
-/// Measures the file system that holds `directory`, or would. Blocks.
+/// Measures the file system that contains `directory`, or would contain it once created. Blocks the
+/// thread.
 pub(super) fn speed(directory: &str, writes_max: u32, timeout_ms: u64) -> HostResult<DiskSpeed> {
     let path = absolute(directory)?;
     let existing = path.ancestors().find(|part| part.is_dir()).unwrap_or(Path::new("/"));
     let failed = |what: &'static str| {
         move |error: std::io::Error| HostError::io(what, existing.display(), &error)
     };
-    // It has a name: some file systems do not make a file without one durable.
+    // Use a named file, because some file systems do not sync unnamed files.
     let file = tempfile::Builder::new().prefix(".k3sup-rs-speed-").tempfile_in(existing);
     let file = file.map_err(failed("write into"))?;
     let times = times(file.as_file(), writes_max, Duration::from_millis(timeout_ms));
     let times = times.map_err(failed("write into"))?;
-    file.close().map_err(failed("remove a file of"))?;
+    file.close().map_err(failed("remove a file in"))?;
     Ok(summary(times))
 }
 
 fn times(mut file: &File, writes_max: u32, timeout: Duration) -> std::io::Result<Vec<Duration>> {
     let total = u64::from(writes_max).saturating_mul(BLOCK_BYTES as u64);
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, total) {
-        // Not every file system can; then the file grows, as a log there would.
+        // Without preallocation support the file grows as it is written, as a log on that file
+        // system would.
         Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
         Err(error) => return Err(error.into()),
     }

@@ -1,5 +1,5 @@
-//! Listeners for a short while: they greet who comes, so that a probe from another host is answered
-//! by this very executor.
+//! Temporary listeners for connectivity probes. They send a greeting to each client, so that
+//! another host can verify that it reached this executor.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -14,18 +14,18 @@ use tokio::time::timeout;
 
 use crate::protocol::{Door, Opened};
 
-/// Longest that anybody may have listeners.
+/// The maximum lifetime of the listeners.
 const TIME_MAX: Duration = Duration::from_secs(120);
 
-/// How long one visitor is kept.
+/// The maximum duration of one client connection.
 const VISIT_TIME: Duration = Duration::from_secs(5);
 
-/// The listeners of a session; they end with it.
+/// The probe listeners of a session. They close when the session ends.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Doors(Arc<Mutex<Option<JoinHandle<()>>>>);
 
 impl Doors {
-    /// Opens `wanted` in the place of what was open; one answer for each, in order.
+    /// Replaces the open listeners with `wanted`. Returns one result for each, in order.
     pub(super) async fn open(&self, wanted: &[Door], greeting: &str, for_ms: u64) -> Vec<Opened> {
         self.close().await;
         let greeting: Arc<str> = greeting.into();
@@ -47,12 +47,12 @@ impl Doors {
         opened
     }
 
-    /// Closes all; when it returns, the ports are free.
+    /// Closes all listeners. The ports are free when this returns.
     pub(super) async fn close(&self) {
         let keeper = self.0.lock().take();
         if let Some(keeper) = keeper {
             keeper.abort();
-            // Cancelled is what it shall be.
+            // A cancellation error is expected here.
             let _ = keeper.await;
         }
     }
@@ -71,11 +71,11 @@ async fn open(door: &Door, greeting: &Arc<str>, keepers: &mut JoinSet<()>) -> st
     Ok(())
 }
 
-/// The address and port of a door.
+/// Returns the socket address of an endpoint.
 pub(super) fn socket_address(door: &Door) -> std::io::Result<SocketAddr> {
     let address: Result<IpAddr, _> = door.address.parse();
     let address = address.map_err(|_| {
-        std::io::Error::new(ErrorKind::InvalidInput, format!("{:?} is no address", door.address))
+        std::io::Error::new(ErrorKind::InvalidInput, format!("{:?} is not an IP address", door.address))
     })?;
     Ok(SocketAddr::new(address, door.port))
 }
@@ -84,21 +84,21 @@ async fn greet_all(listener: TcpListener, greeting: Arc<str>) {
     let mut visits = JoinSet::new();
     loop {
         let Ok((visitor, _)) = listener.accept().await else {
-            // Out of files, most likely: a moment later there may be some.
+            // Most likely out of file descriptors, so retry shortly.
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
         while visits.try_join_next().is_some() {}
         let greeting = Arc::clone(&greeting);
         visits.spawn(async move {
-            // A visitor that goes away is none of our business.
+            // A client that disconnects early is not an error.
             let _ = timeout(VISIT_TIME, greet(visitor, &greeting)).await;
         });
     }
 }
 
-/// Says the greeting and waits for the other side to close, so that the port is free at once when
-/// the listener is gone.
+/// Sends the greeting and waits for the client to close first, so that the port is free as soon as
+/// the listener closes.
 async fn greet(mut visitor: TcpStream, greeting: &str) -> std::io::Result<()> {
     visitor.write_all(greeting.as_bytes()).await?;
     visitor.write_all(b"\n").await?;
@@ -107,11 +107,11 @@ async fn greet(mut visitor: TcpStream, greeting: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Sends back what is the greeting; anything else has no answer.
+/// Echoes datagrams that equal the greeting and ignores all others.
 async fn echo(socket: UdpSocket, greeting: Arc<str>) {
     let mut buffer = vec![0; 512];
     loop {
-        // An error of an earlier datagram may be told here; there will be others.
+        // This may report an error from an earlier datagram, so keep receiving.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
         if buffer.get(..length) == Some(greeting.as_bytes()) {
             let _ = socket.send_to(greeting.as_bytes(), from).await;

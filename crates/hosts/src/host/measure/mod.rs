@@ -1,4 +1,5 @@
-//! Measurements on the host. Each leaves things as they were: files are removed, listeners closed.
+//! Measurements on the host. Each one cleans up after itself by removing its files and closing its
+//! listeners.
 
 mod disk;
 mod doors;
@@ -16,10 +17,11 @@ use crate::host::{Host, k3s, maintenance};
 use crate::protocol::error::HostResult;
 use crate::protocol::{Measure, Measured};
 
-/// The built-in node logs little, and its last lines have the cause of a failure.
+/// The number of log lines to read for the built-in node, which logs little and ends with the cause
+/// of a failure.
 const BUILT_IN_LOG_LINES: u32 = 20;
 
-/// Carries out one measurement on `host`.
+/// Performs one measurement on `host`.
 pub(crate) async fn measure(what: Measure, host: &Host) -> HostResult<Measured> {
     let doors = &host.doors;
     Ok(match what {

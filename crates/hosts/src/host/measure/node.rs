@@ -1,4 +1,4 @@
-//! What a node leaves to be looked at: certificates on disk, and its counters.
+//! Reads a node's certificates from disk and fetches its metrics.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use crate::pki::inspect::Facts;
 use crate::protocol::error::HostResult;
 use crate::protocol::{HostError, MetricsSource};
 
-/// Where certificates are, under a data directory of ours or of K3s.
+/// The directories that hold certificates, relative to the data directory of the built-in node or
+/// K3s.
 const DIRECTORIES: [&str; 8] = [
     "server/tls",
     "server/tls/etcd",
@@ -24,16 +25,17 @@ const DIRECTORIES: [&str; 8] = [
     "agent",
 ];
 
-/// Copies of what other files have.
+/// The CA bundle, which only duplicates certificates from other files.
 const BUNDLE: &str = "server-ca-bundle.crt";
 
-/// Longer files are no certificates.
+/// The maximum size of a certificate file. Larger files are ignored.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-/// How long the counters may take.
+/// The timeout for fetching metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first certificate of every `.crt` file, sorted by name; what cannot be read is left out.
+/// Returns the first certificate of every `.crt` file, sorted by file name. Unreadable files are
+/// skipped.
 pub fn certificates(data_dir: &str) -> Vec<CertificateView> {
     let root = Path::new(data_dir);
     let mut files: Vec<PathBuf> =
@@ -42,7 +44,8 @@ pub fn certificates(data_dir: &str) -> Vec<CertificateView> {
     files.iter().filter_map(|file| view(root, file)).collect()
 }
 
-/// Regular files only: a link shows what is elsewhere under its own name.
+/// Lists the regular `.crt` files in `dir`. Symlinks are skipped because they duplicate other
+/// files.
 fn names(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let regular = entries.filter(|entry| {
@@ -65,7 +68,7 @@ fn view(root: &Path, file: &Path) -> Option<CertificateView> {
     })
 }
 
-/// The counters' text; `None` when nobody answers.
+/// Fetches the metrics text. Returns `None` if the node does not respond.
 pub(in crate::host) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>> {
     match source {
         MetricsSource::Embedded { data_dir, authority } => {
@@ -77,7 +80,7 @@ pub(in crate::host) async fn metrics(source: &MetricsSource) -> HostResult<Optio
             match connector.ask(authority, "GET", "/metrics", None, &[]).await {
                 Ok(answer) if answer.status < 300 => Ok(Some(answer.text())),
                 Ok(answer) => {
-                    Err(HostError::other(format!("{authority} answers {}", answer.status)))
+                    Err(HostError::other(format!("{authority} responded with status {}", answer.status)))
                 }
                 Err(HttpError::Connect(_)) => Ok(None),
                 Err(error) => Err(HostError::other(chain(&error))),

@@ -1,4 +1,5 @@
-//! Whether a port of another host can be reached from here, and how long a round trip takes.
+//! Checks whether a port on another host is reachable from this one, and measures the round-trip
+//! time.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -11,14 +12,14 @@ use tokio::time::timeout;
 use super::doors::socket_address;
 use crate::protocol::{Door, Reached};
 
-/// How often it is tried after a success: the shortest counts, for the others waited for a
-/// processor.
+/// The number of connections to time. The fastest is reported, because the others may have waited
+/// for a CPU.
 const TRIES: usize = 3;
 
-/// A datagram may be lost: how long its answer is waited for before it is sent again.
+/// The time to wait for a reply before resending a datagram, which may have been lost.
 const DATAGRAM_TIME: Duration = Duration::from_millis(300);
 
-/// Tries `door`. With a `greeting` that must be what is said there.
+/// Probes `door`. If `greeting` is given, the listener must respond with it.
 pub(super) async fn probe(door: &Door, greeting: Option<&str>, timeout_ms: u64) -> Reached {
     let at = match socket_address(door) {
         Ok(at) => at,
@@ -72,7 +73,7 @@ async fn datagrams(at: SocketAddr, greeting: &str) -> std::io::Result<Reached> {
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(at).await?;
     let mut said = vec![0; 512];
-    // Ends with the caller's time.
+    // The caller's timeout ends this loop.
     loop {
         let begun = Instant::now();
         socket.send(greeting.as_bytes()).await?;
@@ -100,7 +101,7 @@ mod tests {
         Door { address: "127.0.0.1".to_owned(), port, udp }
     }
 
-    /// A port that was free a moment ago.
+    /// Returns a port that was free a moment ago.
     fn free_port(udp: bool) -> u16 {
         if udp {
             std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
@@ -118,11 +119,11 @@ mod tests {
             assert_eq!(doors.open(wanted, "hello s1", 60_000).await, [Opened::Open]);
             let reached = probe(&door, Some("hello s1"), LIMIT_MS).await;
             assert!(matches!(reached, Reached::Yes { .. }), "{reached:?}");
-            // Another session finds the port taken.
+            // Another session finds the port in use.
             assert_eq!(Doors::default().open(wanted, "x", 60_000).await, [Opened::Taken]);
             doors.close().await;
             assert_eq!(probe(&door, Some("hello s1"), LIMIT_MS).await, Reached::Refused);
-            // The port is free at once.
+            // The port can be reused immediately.
             assert_eq!(doors.open(wanted, "again", 60_000).await, [Opened::Open]);
         }
     }
@@ -133,7 +134,7 @@ mod tests {
         let door = door(free_port(false), false);
         doors.open(std::slice::from_ref(&door), "hello s1", 60_000).await;
         assert_eq!(probe(&door, Some("hello s2"), LIMIT_MS).await, Reached::Stranger);
-        // What is only asked whether it answers does.
+        // Without an expected greeting, any listener counts as reached.
         let reached = probe(&door, None, LIMIT_MS).await;
         assert!(matches!(reached, Reached::Yes { .. }), "{reached:?}");
     }

@@ -1,4 +1,4 @@
-//! Clock, load and memory, from the kernel's files.
+//! Reads the clock, load and memory from the kernel's files.
 
 use std::fs;
 
@@ -22,7 +22,7 @@ fn parse(vitals: Vitals, load: &str, memory: &str, uptime: &str) -> Vitals {
     }
 }
 
-/// A decimal number with up to three places, in thousandths; 0 when it is none.
+/// Parses a decimal number with up to three places into thousandths. Returns 0 if it is invalid.
 fn milli(number: &str) -> u64 {
     let (whole, part) = number.split_once('.').unwrap_or((number, ""));
     let part = format!("{part:0<3}");

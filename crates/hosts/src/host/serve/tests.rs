@@ -12,7 +12,7 @@ struct Caller {
 }
 
 impl Caller {
-    /// An executor on the far end of a pipe.
+    /// Starts an executor at the other end of a pipe.
     fn new() -> Self {
         let (near, far) = tokio::io::duplex(1 << 16);
         let server = tokio::spawn(async move {
@@ -149,7 +149,7 @@ async fn nothing_is_done_before_the_greeting() {
 #[tokio::test]
 async fn an_answer_longer_than_a_frame_is_said_and_the_session_goes_on() {
     let mut caller = Caller::greeted().await;
-    // Twenty are more than a frame holds, one is not.
+    // Twenty of these exceed a frame, but one does not.
     let bytes = (HOST_FRAME_BYTES_MAX / 16).to_string();
     let big = || Read::Command(command(&["head", "-c", &bytes, "/dev/zero"]));
     let answers = caller.read((0..20).map(|_| big()).collect()).await;

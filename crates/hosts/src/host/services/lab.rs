@@ -1,4 +1,4 @@
-//! A lab host's supervisor, over its socket.
+//! Controls services through the socket of a lab host's supervisor.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub(super) async fn facts(root: &Path, name: &str) -> HostResult<ServiceFacts> {
     let request = Request::Status { name: name.to_owned() };
     let response = ask(root, request, ASK_TIMEOUT_MS)
         .await
-        .map_err(|error| HostError::io("ask the supervisor about service", name, &error))?;
+        .map_err(|error| HostError::io("query the supervisor for service", name, &error))?;
     Ok(response.service.unwrap_or_default())
 }
 
@@ -35,14 +35,14 @@ pub(super) async fn act(
         ServiceAction::Disable => Request::Disable { name: name.clone() },
         ServiceAction::Reload => Request::ReloadService { name: name.clone() },
     };
-    let see = format!("its log is {}", log.display());
+    let see = format!("see its log at {}", log.display());
     match ask(root, request, timeout_ms).await {
         Ok(Response { error: None, .. }) => Ok(()),
         Ok(Response { error: Some(reason), .. }) => {
             Err(HostError::new(HostErrorKind::Service, message(&reason)).hint(see))
         }
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            Err(HostError::new(HostErrorKind::Timeout, message("it is not done in time")).hint(see))
+            Err(HostError::new(HostErrorKind::Timeout, message("timed out")).hint(see))
         }
         Err(error) => {
             Err(HostError::new(HostErrorKind::Service, message(&error.to_string())).hint(see))

@@ -1,4 +1,4 @@
-//! Services: systemd, OpenRC, or a lab host's own supervisor.
+//! Service management with systemd, OpenRC or a lab host's supervisor.
 
 mod lab;
 mod openrc;
@@ -11,10 +11,10 @@ use crate::host::commands;
 use crate::protocol::error::HostResult;
 use crate::protocol::{CommandSpec, HostError, HostErrorKind, Output, ServiceAction, ServiceFacts};
 
-/// How long a question to a service manager may take, in milliseconds.
+/// The timeout for a service manager query, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 30_000;
 
-/// What runs services on the host.
+/// The service manager of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Manager {
     /// systemd.
@@ -23,23 +23,23 @@ pub(crate) enum Manager {
     OpenRc,
     /// The supervisor of the lab host with this directory.
     Lab(PathBuf),
-    /// None that is known.
+    /// No supported service manager.
     None,
 }
 
 impl Manager {
-    /// The one that is in charge now, not one that is only installed.
+    /// Detects the service manager that is running, as opposed to one that is merely installed.
     pub(crate) fn detect(lab_root: Option<&Path>) -> Self {
         match lab_root {
             Some(root) => Self::Lab(root.to_owned()),
-            // sd_booted(3).
+            // This is the check that `sd_booted(3)` makes.
             None if Path::new("/run/systemd/system").is_dir() => Self::Systemd,
             None if Path::new("/run/openrc").is_dir() => Self::OpenRc,
             None => Self::None,
         }
     }
 
-    /// As facts name it.
+    /// Returns the name used in facts.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Systemd => "systemd",
@@ -49,7 +49,7 @@ impl Manager {
         }
     }
 
-    /// State of a service; one that is not known has no state but is no error.
+    /// Returns the state of a service. An unknown service has an empty state and is not an error.
     pub(crate) async fn facts(&self, name: &str) -> HostResult<ServiceFacts> {
         check_name(name)?;
         match self {
@@ -60,7 +60,8 @@ impl Manager {
         }
     }
 
-    /// Does `action` and waits for it, a start until the service says that it is ready.
+    /// Performs `action` and waits for it to finish. A start waits until the service reports that
+    /// it is ready.
     pub(crate) async fn act(
         &self,
         name: &str,
@@ -74,22 +75,22 @@ impl Manager {
             Self::Lab(root) => lab::act(root, name, action, timeout_ms).await,
             Self::None => Err(HostError::new(
                 HostErrorKind::Service,
-                format!("cannot {} service {name}: no service manager runs", action.verb()),
+                format!("cannot {} service {name}: no service manager is running", action.verb()),
             )
-            .hint("systemd or OpenRC must be in charge on the host")),
+            .hint("the host must run systemd or OpenRC")),
         }
     }
 
-    /// Reads units again.
+    /// Reloads unit definitions.
     pub(crate) async fn reload(&self) -> HostResult<()> {
         match self {
             Self::Systemd => systemd::reload_if_changed().await,
-            // They read a service's definition at each start.
+            // These managers read a service's definition on every start.
             Self::OpenRc | Self::Lab(_) | Self::None => Ok(()),
         }
     }
 
-    /// Last lines of a service's log.
+    /// Returns the last lines of a service's log.
     pub(crate) async fn log(&self, name: &str, lines: u32) -> HostResult<String> {
         check_name(name)?;
         match self {
@@ -101,8 +102,8 @@ impl Manager {
     }
 }
 
-/// systemd's grammar for unit names without the slash and the backslash (systemd.unit(5)): never an
-/// option, never a path.
+/// Validates a name against systemd's grammar for unit names (systemd.unit(5)), excluding slashes
+/// and backslashes. A valid name cannot be an option or a path.
 fn check_name(name: &str) -> HostResult<()> {
     let fine = (1..=200).contains(&name.len())
         && !name.starts_with(['-', '.'])
@@ -110,7 +111,7 @@ fn check_name(name: &str) -> HostResult<()> {
     if fine {
         return Ok(());
     }
-    Err(HostError::other(format!("{name:?} cannot be the name of a service")))
+    Err(HostError::other(format!("{name:?} is not a valid service name")))
 }
 
 async fn ask(argv: &[&str]) -> HostResult<Output> {
@@ -122,11 +123,11 @@ async fn run(argv: &[&str], timeout_ms: u64) -> HostResult<Output> {
     commands::run(&CommandSpec { argv, timeout_ms, ..CommandSpec::default() }).await
 }
 
-/// Turns the end of a service manager's command into a result.
+/// Converts the outcome of a service manager command into a result.
 fn judge(name: &str, action: ServiceAction, output: &Output, see: &str) -> HostResult<()> {
     let what = action.verb();
     if output.timed_out {
-        let message = format!("cannot {what} service {name}: it is not done in time");
+        let message = format!("cannot {what} service {name}: timed out");
         return Err(HostError::new(HostErrorKind::Timeout, message).hint(see));
     }
     if output.status == 0 {
@@ -138,13 +139,13 @@ fn judge(name: &str, action: ServiceAction, output: &Output, see: &str) -> HostR
     Err(HostError::new(HostErrorKind::Service, message).hint(see))
 }
 
-/// Last lines of a text file; empty when it is not there.
+/// Returns the last lines of a text file, or an empty string if it does not exist.
 async fn tail(path: &Path, lines: u32) -> HostResult<String> {
     let path = path.to_owned();
     crate::host::serve::blocking(move || last_lines(&path, lines)).await
 }
 
-/// Looks at no more of the file's end than an answer may have.
+/// Returns the last lines of a file, reading no more of its end than fits in a response.
 fn last_lines(path: &Path, lines: u32) -> HostResult<String> {
     use std::io::{Read as _, Seek as _, SeekFrom};
     let failed = |error: &std::io::Error| HostError::io("read", path.display(), error);

@@ -1,4 +1,4 @@
-//! OpenRC, through `rc-service` and `rc-update`.
+//! Controls OpenRC services through `rc-service` and `rc-update`.
 
 use std::path::Path;
 
@@ -6,11 +6,11 @@ use super::{ask, judge, run};
 use crate::protocol::error::HostResult;
 use crate::protocol::{ServiceAction, ServiceFacts};
 
-/// Where services start with the machine.
+/// The runlevel whose services start at boot.
 const RUNLEVEL: &str = "default";
 
-/// State by the status that `rc-service NAME status` ends with (OpenRC's `functions.sh`): 0 started,
-/// 3 stopped, 8 starting, 32 crashed.
+/// Derives a service's state from the exit status of `rc-service NAME status` (OpenRC's
+/// `functions.sh`): 0 started, 3 stopped, 8 starting, 32 crashed.
 pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     if !Path::new("/etc/init.d").join(name).exists() {
         return Ok(ServiceFacts::default());
@@ -30,7 +30,7 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
 
 pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> HostResult<()> {
     let argv: &[&str] = match action {
-        // Neither complains about what is as it should be.
+        // These flags make both commands idempotent.
         ServiceAction::Start => &["rc-service", "--nocolor", "--ifstopped", name, "start"],
         ServiceAction::Stop => &["rc-service", "--nocolor", "--ifstarted", name, "stop"],
         ServiceAction::Restart | ServiceAction::Reload => {
@@ -45,5 +45,5 @@ pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> H
         }
     };
     let output = run(argv, timeout_ms).await?;
-    judge(name, action, &output, &format!("/var/log/{name}.log on the host may say more"))
+    judge(name, action, &output, &format!("see /var/log/{name}.log on the host for details"))
 }

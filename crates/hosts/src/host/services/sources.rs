@@ -1,5 +1,6 @@
-//! Whether anything has changed that systemd makes units of. A reload runs every generator and takes longer than
-//! all else in a run that changes nothing, and playbooks ask for one at every run.
+//! Detects changes to the files from which systemd builds its units. Playbooks request a reload on
+//! every run, but a reload runs every generator and takes longer than everything else in a run that
+//! changes nothing.
 
 use std::collections::HashSet;
 use std::fs;
@@ -7,8 +8,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Where units and generators are (systemd.unit(5), systemd.generator(7)), and what generators read: `fstab`, init
-/// scripts, netplan's and Podman's files.
+/// The locations of units and generators (systemd.unit(5), systemd.generator(7)), and of the
+/// generators' inputs: `fstab`, init scripts, and netplan and Podman files.
 pub(super) const SOURCES: [&str; 12] = [
     "/etc",
     "/lib/netplan",
@@ -24,15 +25,17 @@ pub(super) const SOURCES: [&str; 12] = [
     "/usr/share/containers/systemd",
 ];
 
-/// With more files than this, a reload is quicker than a look at them.
+/// The maximum number of files to scan. Beyond this, a reload is faster than the scan.
 const FILES_MAX: usize = 20_000;
 
-/// What changes with any file at or below `roots`, links followed; nothing when that cannot be told. Blocks.
+/// Returns a fingerprint that changes whenever a file at or below `roots` changes, following
+/// symlinks. Returns `None` if it cannot be computed. Blocks the thread.
 pub(super) fn fingerprint(roots: &[impl AsRef<Path>]) -> Option<String> {
     let mut left: Vec<PathBuf> = roots.iter().map(|root| root.as_ref().to_owned()).collect();
     let (mut seen, mut hasher) = (HashSet::new(), DefaultHasher::new());
     while let Some(path) = left.pop() {
-        // What is gone shows in its directory's time. Links into /proc and /dev lead to another thing each time.
+        // A removed file shows up in its directory's timestamp. Links into `/proc` and `/dev`
+        // resolve to something different each time.
         let Ok(file) = fs::metadata(&path) else { continue };
         if (file.len() == 0 && !file.is_dir()) || !seen.insert((file.dev(), file.ino())) {
             continue;

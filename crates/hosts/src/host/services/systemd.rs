@@ -1,4 +1,5 @@
-//! systemd, through `systemctl` and `journalctl`: both are there wherever systemd is.
+//! Controls systemd services through `systemctl` and `journalctl`, which are available wherever
+//! systemd is.
 
 use std::collections::HashMap;
 
@@ -8,14 +9,15 @@ use crate::host::files::unix_ms;
 use crate::protocol::error::HostResult;
 use crate::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
-/// What is asked of a unit (systemctl(1), `show`).
+/// The unit properties to query (systemctl(1), `show`).
 const PROPERTIES: &str =
     "LoadState,ActiveState,UnitFileState,MainPID,ActiveEnterTimestampMonotonic";
 
-/// Has the fingerprint of what systemd read at our last reload; a boot empties its directory.
+/// The file that holds the fingerprint of systemd's inputs at our last reload. Its directory is
+/// cleared on boot.
 const LAST_READ: &str = "/run/k3sup-rs-units";
 
-/// Endings of units that are no services (systemd.unit(5)).
+/// The suffixes of unit types other than services (systemd.unit(5)).
 const KINDS: &[&str] = &[
     "automount",
     "device",
@@ -29,7 +31,7 @@ const KINDS: &[&str] = &[
     "timer",
 ];
 
-/// The unit that is called `name`: a service unless its ending says otherwise.
+/// Returns the unit name for `name`, which is a service unless it has another type's suffix.
 fn unit_of(name: &str) -> String {
     match name.rsplit_once('.') {
         Some((_, kind)) if KINDS.contains(&kind) => name.to_owned(),
@@ -43,7 +45,7 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     let output = ask(&["systemctl", "show", "--no-pager", &properties, "--", &unit]).await?;
     if output.status != 0 {
         let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        let message = format!("cannot ask systemd about {unit}: {said}");
+        let message = format!("cannot query systemd for {unit}: {said}");
         return Err(HostError::new(HostErrorKind::Service, message));
     }
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
@@ -51,13 +53,14 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     Ok(parse(&String::from_utf8_lossy(&output.stdout), unix_ms().saturating_sub(uptime_ms)))
 }
 
-/// `12.34` seconds as milliseconds; the kernel prints two digits after the point.
+/// Converts seconds such as `12.34` to milliseconds. The kernel prints two decimal places.
 fn seconds_to_ms(text: &str) -> Option<u64> {
     let (whole, part) = text.split_once('.')?;
     Some(whole.parse::<u64>().ok()? * 1000 + part.parse::<u64>().ok()? * 10)
 }
 
-/// `boot_unix_ms`: when the machine started, milliseconds since 1970.
+/// Parses the output of `systemctl show`. `boot_unix_ms` is the boot time in milliseconds since the
+/// Unix epoch.
 fn parse(text: &str, boot_unix_ms: u64) -> ServiceFacts {
     let values: HashMap<&str, &str> =
         text.lines().filter_map(|line| line.split_once('=')).collect();
@@ -77,9 +80,10 @@ fn parse(text: &str, boot_unix_ms: u64) -> ServiceFacts {
 
 pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> HostResult<()> {
     let unit = unit_of(name);
-    let see = format!("`journalctl -u {name}` on the host has its log");
+    let see = format!("run `journalctl -u {name}` on the host to see its log");
     if matches!(action, ServiceAction::Enable | ServiceAction::Disable) {
-        // They work on files alone: one reload afterwards serves them and a unit that is new.
+        // These actions only change files, so a single reload afterwards covers both them and a new
+        // unit.
         let argv = ["systemctl", action.verb(), "--no-ask-password", "--no-reload", "--", &unit];
         judge(name, action, &run(&argv, timeout_ms).await?, &see)?;
         return reload().await;
@@ -93,8 +97,9 @@ pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> H
     judge(name, action, &output, &see)
 }
 
-/// A unit that was written since systemd read it would be started as it was. One whose file went away while it
-/// was failed, and is there again, cannot be loaded (EBUSY) before all are read anew.
+/// Returns whether systemd must reload before using the unit. A unit that changed since the last
+/// reload would start with its old definition. A failed unit whose file was removed and restored
+/// cannot be loaded (`EBUSY`) until a full reload.
 fn is_stale(text: &str) -> bool {
     let is = |line: &str| {
         matches!(
@@ -123,12 +128,12 @@ async fn reload() -> HostResult<()> {
     let read = sources().await;
     let output = ask(&["systemctl", "daemon-reload"]).await?;
     if output.status == 0 {
-        // Without it the next run reloads, too.
+        // If this write fails, the next run simply reloads again.
         let _ = std::fs::write(LAST_READ, read.unwrap_or_default());
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    let message = format!("systemd cannot read its units again: {said}");
+    let message = format!("systemd cannot reload its units: {said}");
     Err(HostError::new(HostErrorKind::Service, message))
 }
 
@@ -174,7 +179,7 @@ mod tests {
         assert_eq!(parse(unknown, 0), ServiceFacts::default());
         let failed = parse("LoadState=loaded\nActiveState=failed\n", 0);
         assert!(failed.exists && failed.failed && !failed.active);
-        assert!(!parse("UnitFileState=enabled-runtime\n", 0).enabled, "not after a boot");
+        assert!(!parse("UnitFileState=enabled-runtime\n", 0).enabled, "a runtime-enabled unit does not start after a reboot");
         assert_eq!(seconds_to_ms("12.34"), Some(12_340));
     }
 }

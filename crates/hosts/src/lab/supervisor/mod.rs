@@ -1,8 +1,8 @@
-//! The small supervisor of a lab host, in the place of systemd.
+//! A small service supervisor that replaces systemd on a lab host.
 //!
-//! It starts the services of `<root>/etc/systemd/system/NAME.service`, waits until they say that
-//! they are ready, starts them again when they end, and answers on a Unix socket: one JSON line in,
-//! one out. What is enabled starts with the host.
+//! It starts the services defined in `<root>/etc/systemd/system/NAME.service`, waits until they
+//! report readiness and restarts them when they exit. It listens on a Unix socket, with one line of
+//! JSON per request and per response. Enabled services start with the host.
 
 pub mod client;
 mod service;
@@ -24,55 +24,55 @@ use super::LabError;
 use super::paths::{HostPaths, private_dir, supervisor_socket};
 use crate::protocol::ServiceFacts;
 
-/// What the supervisor is asked.
+/// A request to the supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "lowercase")]
 pub enum Request {
-    /// Only tell how it is.
+    /// Reports the service's state without changing it.
     Status {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Start it if it does not run; answers when it is ready or has failed.
+    /// Starts the service unless it is running. Responds once it is ready or has failed.
     Start {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Stop it if it runs; answers when it has ended.
+    /// Stops the service if it is running. Responds once it has exited.
     Stop {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Stop and start.
+    /// Stops the service and starts it again.
     Restart {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Make it read its configuration again.
+    /// Makes the service reload its configuration.
     ReloadService {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Start it with the host.
+    /// Makes the service start with the host.
     Enable {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Do not start it with the host.
+    /// Prevents the service from starting with the host.
     Disable {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Units are read at each start, so there is nothing to do.
+    /// Reloads units. This is a no-op, because units are read on every start.
     Reload,
 }
 
-/// What the supervisor answers.
+/// The supervisor's response to a request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Response {
-    /// Why it could not be done.
+    /// The error message, if the request failed.
     pub error: Option<String>,
-    /// How the service is now; `None` after [`Request::Reload`].
+    /// The service's current state, or `None` after [`Request::Reload`].
     pub service: Option<ServiceFacts>,
 }
 
@@ -87,7 +87,7 @@ impl Supervisor {
         Arc::new(Self { paths, services: Mutex::default() })
     }
 
-    /// Starts what is enabled, without waiting for readiness.
+    /// Starts the enabled services without waiting for readiness.
     pub(super) async fn start_enabled(&self) {
         let wants = self.paths.unit_dir().join("multi-user.target.wants");
         let Ok(entries) = std::fs::read_dir(wants) else { return };
@@ -99,10 +99,10 @@ impl Supervisor {
         }
     }
 
-    /// Answers on the control socket until the process ends.
+    /// Serves the control socket until the process exits.
     pub(super) async fn serve(self: Arc<Self>) -> Result<(), LabError> {
         let socket = supervisor_socket(&self.paths.root);
-        // What a killed host left behind would be in the way.
+        // Remove a stale socket left by a killed host.
         let _ = std::fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket).map_err(LabError::io(&socket))?;
         loop {
@@ -112,7 +112,7 @@ impl Supervisor {
         }
     }
 
-    /// One request per line until the caller hangs up.
+    /// Handles one request per line until the client disconnects.
     async fn converse(&self, stream: UnixStream) {
         let (reader, mut writer) = stream.into_split();
         let mut lines = BufReader::new(reader).lines();
@@ -189,7 +189,7 @@ impl Supervisor {
         Arc::clone(services.entry(name.to_owned()).or_insert_with(make))
     }
 
-    /// Stops all services in an orderly way.
+    /// Stops all services gracefully.
     pub(super) async fn stop_all(&self) {
         let services: Vec<_> = self.services.lock().await.values().cloned().collect();
         futures::future::join_all(services.iter().map(|service| service.stop())).await;

@@ -1,4 +1,4 @@
-//! One service: a task that owns its process, and a handle that says what is wanted.
+//! A supervised service: a task that owns the process, and a handle that sets the desired state.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,25 +18,25 @@ use crate::lab::process::{Process, end_group};
 use crate::lab::unit::{self, Restart, Unit};
 use crate::protocol::ServiceFacts;
 
-/// Where a service stands.
+/// The lifecycle phase of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
     Inactive,
     Starting,
     Active,
-    /// It ended and waits to be started again.
+    /// The process exited and is waiting to be restarted.
     Waiting,
     Failed,
 }
 
-/// What the task tells about the service.
+/// The service state that the task publishes.
 #[derive(Clone, Debug, Default)]
 struct State {
     phase: Phase,
     pid: Option<u32>,
     active_since_unix_ms: Option<u64>,
-    /// How often a start ended in failure, and the last reason.
+    /// The number of failed starts. `reason` describes the latest one.
     failures: u64,
     reason: String,
 }
@@ -56,12 +56,12 @@ impl Service {
         Self { wanted, state }
     }
 
-    /// Asks for it to run and does not wait.
+    /// Requests that the service run, without waiting.
     pub(super) fn begin(&self) {
         self.wanted.send_replace(true);
     }
 
-    /// Asks for it to run and waits until it is ready, or until one start has failed.
+    /// Requests that the service run, and waits until it is ready or one start has failed.
     pub(super) async fn start(&self) -> Result<(), String> {
         let mut state = self.state.clone();
         let failures = state.borrow_and_update().failures;
@@ -73,18 +73,18 @@ impl Service {
         if settled.phase == Phase::Active { Ok(()) } else { Err(settled.reason.clone()) }
     }
 
-    /// Asks for it to stop and waits until it has ended.
+    /// Requests that the service stop, and waits until it has exited.
     pub(super) async fn stop(&self) {
         self.wanted.send_replace(false);
         let mut state = self.state.clone();
-        // An error means that the task is gone, and its process with it.
+        // An error means that the task has ended, and its process with it.
         let _ =
             state.wait_for(|state| matches!(state.phase, Phase::Inactive | Phase::Failed)).await;
     }
 
-    /// Runs what the unit file `path` says makes it read its configuration again.
+    /// Runs the `ExecReload` command of the unit file at `path`.
     pub(super) async fn reload(&self, path: &Path) -> Result<(), String> {
-        let Some(pid) = self.state.borrow().pid else { return Err("it does not run".to_owned()) };
+        let Some(pid) = self.state.borrow().pid else { return Err("the service is not running".to_owned()) };
         let unit = unit::read(path).map_err(|error| error.to_string())?;
         let mut words = unit.reload.iter().map(|word| word.replace("$MAINPID", &pid.to_string()));
         let Some(program) = words.next() else {
@@ -94,7 +94,7 @@ impl Service {
         command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         match command.status().await {
             Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("{program} ended: {status}")),
+            Ok(status) => Err(format!("{program} failed: {status}")),
             Err(error) => Err(format!("{program}: {error}")),
         }
     }
@@ -120,11 +120,11 @@ struct Task {
     state: watch::Sender<State>,
 }
 
-/// How one life of the process ended.
+/// The outcome of one run of the process.
 enum End {
-    /// It was asked to.
+    /// The process was stopped on request.
     Stopped,
-    /// By itself, or it could not even be started.
+    /// The process exited by itself or could not be started.
     Died { reason: String, again: Option<Duration> },
 }
 
@@ -135,7 +135,7 @@ impl Task {
                 End::Stopped => self.tell(|state| state.phase = Phase::Inactive),
                 End::Died { reason, again: Some(delay) } => {
                     self.failed(Phase::Waiting, reason);
-                    // Woken early when it is not wanted any more.
+                    // A stop request cuts the restart delay short.
                     if tokio::time::timeout(delay, unwanted(&mut self.wanted)).await.is_ok() {
                         self.tell(|state| state.phase = Phase::Inactive);
                     }
@@ -170,7 +170,7 @@ impl Task {
         });
     }
 
-    /// One life of the process, from its start to its end.
+    /// Runs the process once, from start to exit.
     async fn live(&mut self) -> End {
         let cannot = |error: LabError| End::Died { reason: error.to_string(), again: None };
         let unit = match unit::read(&self.paths.unit(&self.name)) {
@@ -188,7 +188,7 @@ impl Task {
             state.active_since_unix_ms = (!unit.notify).then(now_unix_ms);
         });
         let end = self.watch(&mut child, &notify, &unit).await;
-        // Whatever it left running in its group goes with it, as with systemd's control groups.
+        // Kill anything left in the process group, as systemd does with a cgroup.
         if let Some(pid) = pid {
             end_group(pid);
         }
@@ -198,7 +198,7 @@ impl Task {
 
     fn spawn(&self, unit: &Unit) -> Result<(Child, UnixDatagram), LabError> {
         let socket = self.paths.notify_socket(&self.name);
-        // A socket of an earlier life would be in the way.
+        // Remove the stale socket of an earlier run.
         let _ = std::fs::remove_file(&socket);
         let notify = UnixDatagram::bind(&socket).map_err(LabError::io(&socket))?;
         let log_path = self.paths.service_log(&self.name);
@@ -233,7 +233,7 @@ impl Task {
         Ok((child, notify))
     }
 
-    /// Follows the process until it ends, by itself or because it is not wanted any more.
+    /// Monitors the process until it exits by itself or is stopped on request.
     async fn watch(&mut self, child: &mut Child, notify: &UnixDatagram, unit: &Unit) -> End {
         let mut message = [0_u8; 4096];
         loop {
@@ -256,7 +256,7 @@ impl Task {
     }
 }
 
-/// Returns when the service shall stop, or when the supervisor goes away.
+/// Completes when a stop is requested or the supervisor shuts down.
 async fn unwanted(wanted: &mut watch::Receiver<bool>) {
     let _ = wanted.wait_for(|wanted| !wanted).await;
 }
@@ -274,13 +274,13 @@ fn died(status: std::io::Result<ExitStatus>, unit: &Unit) -> End {
     End::Died { reason, again: again.then_some(unit.restart_delay) }
 }
 
-/// SIGTERM, then SIGKILL when it takes longer than `limit`.
+/// Sends SIGTERM, followed by SIGKILL if the process is still running after `limit`.
 async fn terminate(child: &mut Child, limit: Duration) {
     if let Some(process) = child.id().and_then(Process::of) {
         process.signal(Signal::TERM);
     }
     if tokio::time::timeout(limit, child.wait()).await.is_err() {
-        // It may have ended just now.
+        // The process may have just exited.
         let _ = child.kill().await;
     }
 }

@@ -1,11 +1,11 @@
-//! The supervisor with real processes: shell scripts that play services.
+//! Tests of the supervisor with real processes, using shell scripts as services.
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::*;
 
-/// A host's directory with one service that runs `script`, and its supervisor.
+/// Creates a host directory with one service that runs `script`, and starts its supervisor.
 async fn host(script: &str, more: &str) -> (tempfile::TempDir, Arc<Supervisor>) {
     let dir = tempfile::tempdir().unwrap();
     let paths = HostPaths::of_root(dir.path());
@@ -14,7 +14,7 @@ async fn host(script: &str, more: &str) -> (tempfile::TempDir, Arc<Supervisor>) 
     std::fs::write(paths.unit("node"), unit).unwrap();
     let supervisor = Supervisor::new(paths);
     tokio::spawn(Arc::clone(&supervisor).serve());
-    // The socket is there a moment before anybody listens.
+    // The socket file exists shortly before the supervisor listens on it.
     while std::os::unix::net::UnixStream::connect(supervisor_socket(dir.path())).is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -1,5 +1,5 @@
-//! From what is said about a host to where to go: the login, the keys, the jump hosts. Each jump
-//! host is resolved by its own name, as `ssh -J` does.
+//! Builds the connection target from a host's SSH options: the login, keys and jump hosts. Each
+//! jump host is resolved by its own name, as with `ssh -J`.
 
 use std::path::PathBuf;
 
@@ -9,14 +9,14 @@ use super::{SshConfig, resolve};
 use crate::remote::hostkey::{HostKeyMode, HostKeys};
 use crate::remote::target::{Agent, SSH_PORT, SshTarget};
 
-/// Jump hosts in a row.
+/// The maximum length of a chain of jump hosts.
 const HOPS_MAX: usize = 8;
 
-/// Where the keys of hosts are known, when nothing else is said (`ssh_config(5)`).
+/// The default user `known_hosts` files (`ssh_config(5)`).
 const USER_KNOWN_HOSTS: [&str; 2] = ["~/.ssh/known_hosts", "~/.ssh/known_hosts2"];
 const GLOBAL_KNOWN_HOSTS: [&str; 2] = ["/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2"];
 
-/// One of a chain of hosts, as people write it: `[user@]host[:port]`.
+/// One host in a jump chain, written as `[user@]host[:port]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hop {
     user: Option<String>,
@@ -25,11 +25,12 @@ pub(super) struct Hop {
 }
 
 impl SshConfig {
-    /// Where the host asked for as `name` is, and the way to it. What is `given` counts before the
-    /// files.
+    /// Resolves the host `name` to its address and jump hosts. The `given` options take precedence
+    /// over the files.
     ///
     /// # Errors
-    /// What the files say is wrong, not supported, or goes round in a circle.
+    /// Returns an error if the configuration is invalid or unsupported, or if the jump hosts form a
+    /// cycle.
     pub(crate) fn destination(&self, name: &str, given: Options) -> Result<SshTarget, String> {
         self.hop(name, given, &mut Vec::new())
     }
@@ -48,7 +49,7 @@ impl SshConfig {
         let user = said.user.clone().unwrap_or_else(|| self.me.user.clone());
         let this = (host.clone(), port, user.clone());
         if seen.contains(&this) || seen.len() > HOPS_MAX {
-            return Err(format!("ProxyJump goes round in a circle at {user}@{host}:{port}"));
+            return Err(format!("the ProxyJump hosts form a circle at {user}@{host}:{port}"));
         }
         seen.push(this);
         let key_name = said.host_key_alias.clone().unwrap_or_else(|| host.clone());
@@ -98,13 +99,13 @@ impl SshConfig {
         })
     }
 
-    /// The last of the hosts of `spec`, reached through those before it.
+    /// Resolves the last host in `spec`, to be reached through the hosts before it.
     fn jump(&self, spec: &str, seen: &mut Vec<(String, u16, String)>) -> Result<SshTarget, String> {
         let (before, last) = match spec.rsplit_once(',') {
             Some((before, last)) => (Some(before), last),
             None => (None, spec),
         };
-        let hop = Hop::parse(last).ok_or_else(|| format!("ProxyJump: `{last}` is no host"))?;
+        let hop = Hop::parse(last).ok_or_else(|| format!("ProxyJump: `{last}` is not a valid host"))?;
         let given = Options {
             user: hop.user,
             port: hop.port,
@@ -138,7 +139,8 @@ fn host_keys(
 }
 
 impl Hop {
-    /// `[user@]host[:port]`, IPv6 addresses with a port in brackets, or `ssh://` in front.
+    /// Parses `[user@]host[:port]`, optionally prefixed with `ssh://`. An IPv6 address with a port
+    /// must be in brackets.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let text = text.strip_prefix("ssh://").map_or(text, |uri| uri.trim_end_matches('/'));

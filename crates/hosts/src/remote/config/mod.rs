@@ -1,11 +1,12 @@
-//! `ssh_config(5)`: how people tell SSH about their hosts.
+//! Support for OpenSSH client configuration files (`ssh_config(5)`).
 //!
-//! [`read`] reads files, [`resolve`] says what they mean for one host, [`destination`] makes of it
-//! where to go, through which hosts, and whom to trust. The rules are OpenSSH's, and a test compares
-//! with `ssh -G`. Parsed here because the crates for it ignore what they do not know: a `Match` block
-//! read as part of the `Host` before it, or `accept-new` read as `yes`, sends connections elsewhere.
+//! [`read`] reads the files, [`resolve`] evaluates them for one host, and [`destination`] derives
+//! the address, the jump hosts and the trusted host keys. The rules are OpenSSH's, and a test
+//! compares the results with `ssh -G`. The files are parsed here because existing crates ignore
+//! what they do not understand: treating a `Match` block as part of the preceding `Host`, or
+//! `accept-new` as `yes`, misdirects connections.
 //!
-//! Knows nothing of connections.
+//! This module does not open connections.
 
 mod destination;
 mod option;
@@ -22,23 +23,24 @@ pub(crate) use option::Options;
 use read::{Line, Origin};
 pub(crate) use tokens::{Me, at_home};
 
-/// For all users of this machine.
+/// The system-wide configuration file.
 const SYSTEM_FILE: &str = "/etc/ssh/ssh_config";
 
-/// What the configuration files say.
+/// The parsed configuration files.
 #[derive(Clone, Debug)]
 pub(crate) struct SshConfig {
     me: Me,
-    /// In order: what is said first counts.
+    /// The files in order of precedence: the first value obtained wins.
     files: Vec<Vec<Line>>,
 }
 
 impl SshConfig {
-    /// Reads `~/.ssh/config` and the system's file, or only `file` (`ssh -F`; `none` is none).
+    /// Reads `~/.ssh/config` and the system-wide file, or only `file` if given. As with `ssh -F`,
+    /// `none` reads no file.
     ///
     /// # Errors
-    /// A file cannot be read, is writable by others, or a line is not understood: the file, the
-    /// line and why.
+    /// Returns an error, with the file, line and reason, if a file is unreadable, is writable by
+    /// others or has an invalid line.
     pub(crate) fn read(me: Me, file: Option<&str>) -> Result<Self, String> {
         let directory = me.home.join(".ssh");
         let own = |private| Origin { directory: &directory, home: &me.home, private };

@@ -1,15 +1,16 @@
-//! The options of `ssh_config(5)` that count here, typed. Pure.
+//! Typed values for the relevant options of `ssh_config(5)`. Performs no I/O.
 //!
-//! Options that change neither where a connection goes nor whom it trusts (forwarding,
-//! multiplexing, terminals, the user's own lists of algorithms) are not looked at: the product's own
-//! are used. Those that do and are not supported are kept as a refusal.
+//! Options that affect neither the destination nor trust (forwarding, multiplexing, terminals,
+//! custom algorithm lists) are ignored in favor of our own settings. An unsupported option that
+//! does affect them is recorded as an error.
 
 use std::time::Duration;
 
 use crate::remote::hostkey::HostKeyMode;
 use crate::remote::target::Family;
 
-/// What is said about one host. As in OpenSSH the first word counts; only files of keys and certificates add up.
+/// The options for one host. As in OpenSSH, the first value wins, except that key and certificate
+/// files accumulate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     /// `HostName`, tokens not expanded.
@@ -44,23 +45,24 @@ pub(crate) struct Options {
     pub(crate) family: Option<Family>,
     /// `Tag`.
     pub(crate) tag: Option<String>,
-    /// Where something is asked for that is not supported, and what.
+    /// The location and description of the first unsupported option, if any.
     pub(crate) refused: Option<String>,
 }
 
-/// How a host is reached through others.
+/// The proxy setting for a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proxy {
-    /// `none`: not at all.
+    /// `none`: connect directly.
     Direct,
     /// `ProxyJump`, tokens not expanded.
     Jump(String),
-    /// `ProxyCommand`, which is refused.
+    /// `ProxyCommand`, which is rejected.
     Command,
 }
 
 impl Options {
-    /// Sets what `keyword` (in lower case) says, unless it was said before. `place` is where.
+    /// Sets the option `keyword` (in lower case) unless it is already set. `place` is its location,
+    /// for error messages.
     pub(crate) fn set(
         &mut self,
         place: &str,
@@ -122,7 +124,7 @@ impl Options {
         if proxy == Proxy::Command {
             self.refuse(
                 place,
-                "ProxyCommand is not supported, ProxyJump is; so is `ssh -W %h:%p HOST`",
+                "ProxyCommand is not supported, except for `ssh -W %h:%p HOST`; use ProxyJump",
             );
         }
         self.proxy = Some(proxy);
@@ -133,7 +135,8 @@ impl Options {
     }
 }
 
-/// The jump host of a command that does no more than `ProxyJump`: `ssh -W %h:%p [user@]host`.
+/// Returns the jump host of a command that is equivalent to `ProxyJump`:
+/// `ssh -W %h:%p [user@]host`.
 fn jump(command: &str) -> Option<String> {
     let words = shell_words::split(command).ok()?;
     let mut words = words.iter().map(String::as_str);
@@ -158,7 +161,7 @@ fn jump(command: &str) -> Option<String> {
     Some(format!("{user}{host}{port}"))
 }
 
-/// Files add up.
+/// Appends `file` to a cumulative option, skipping duplicates and `none`.
 fn add(files: &mut Vec<String>, file: &str) {
     if !files.iter().any(|known| known == file) && !file.eq_ignore_ascii_case("none") {
         files.push(file.to_owned());
@@ -171,7 +174,7 @@ fn first<T>(said: &mut Option<T>, value: T) {
 
 fn port(text: &str) -> Result<u16, String> {
     let port = text.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| format!("`{text}` is no port"))
+    port.ok_or_else(|| format!("`{text}` is not a valid port"))
 }
 
 fn flag(keyword: &str, text: &str) -> Result<bool, String> {
@@ -182,7 +185,8 @@ fn flag(keyword: &str, text: &str) -> Result<bool, String> {
     }
 }
 
-/// `ask` is `yes`: many hosts at once cannot be asked about.
+/// Parses `StrictHostKeyChecking`. `ask` is treated as `yes`, because prompting is impractical with
+/// many hosts at once.
 fn mode(text: &str) -> Result<HostKeyMode, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" | "ask" => Ok(HostKeyMode::Yes),
@@ -201,9 +205,10 @@ fn family(text: &str) -> Result<Family, String> {
     }
 }
 
-/// Seconds, or numbers with units (`sshd_config(5)`, TIME FORMATS); `None` for `none`.
+/// Parses seconds, or numbers with units (`sshd_config(5)`, TIME FORMATS). Returns `None` for
+/// `none`.
 fn duration(text: &str) -> Result<Option<Duration>, String> {
-    let wrong = || format!("`{text}` is no time");
+    let wrong = || format!("`{text}` is not a valid duration");
     if text.eq_ignore_ascii_case("none") {
         return Ok(None);
     }
@@ -222,7 +227,7 @@ fn duration(text: &str) -> Result<Option<Duration>, String> {
             _ => return Err(wrong()),
         };
         if number.is_empty() {
-            // The `s` that stands for no unit, after one.
+            // This is the appended default unit `s`, following an explicit unit.
             continue;
         }
         let count: u64 = number.parse().map_err(|_| wrong())?;

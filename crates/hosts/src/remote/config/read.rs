@@ -1,4 +1,4 @@
-//! Reading `~/.ssh/config` and `/etc/ssh/ssh_config` with all that they include.
+//! Reads `~/.ssh/config` and `/etc/ssh/ssh_config`, along with the files that they include.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use super::words;
 
-/// Files within files: OpenSSH's own limit.
+/// The maximum `Include` depth, the same as in OpenSSH.
 const DEPTH_MAX: usize = 16;
 
-/// Files larger than this are no configuration.
+/// The maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// A line that says something.
+/// A line that is neither blank nor a comment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
     /// `file:line`.
@@ -20,31 +20,31 @@ pub(super) struct Line {
     pub(super) says: Says,
 }
 
-/// What a line says.
+/// The directive on a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Says {
-    /// What follows is about hosts with these patterns.
+    /// Starts a block for the hosts that match these patterns.
     Host(Vec<String>),
-    /// What follows is for these conditions.
+    /// Starts a block that applies if these conditions hold.
     Match(Vec<String>),
-    /// Other files are read in its place.
+    /// Includes the lines of other files at this point.
     Include(Vec<Vec<Line>>),
-    /// Keyword, lower case, and arguments.
+    /// An option's lower-case keyword and its arguments.
     Option(String, Vec<String>),
 }
 
-/// Where a file is from.
+/// The context in which a file is read.
 #[derive(Clone, Copy)]
 pub(super) struct Origin<'a> {
-    /// What `Include` is relative to.
+    /// The base directory for relative `Include` paths.
     pub(super) directory: &'a Path,
-    /// `~`.
+    /// The directory that `~` expands to.
     pub(super) home: &'a Path,
-    /// It belongs to a person: nobody else may write it.
+    /// Whether the file is the user's own, and so must not be writable by others.
     pub(super) private: bool,
 }
 
-/// The lines of a file; none when it is not there and `optional`.
+/// Parses a file into lines. A missing file yields no lines if `optional` is set.
 pub(super) fn file(path: &Path, origin: Origin<'_>, optional: bool) -> Result<Vec<Line>, String> {
     included(path, origin, optional, 0)
 }
@@ -61,7 +61,7 @@ fn included(
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
     if depth > DEPTH_MAX {
-        return Err(format!("{}: included {DEPTH_MAX} files deep", path.display()));
+        return Err(format!("{}: includes are nested more than {DEPTH_MAX} files deep", path.display()));
     }
     let mut lines = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -94,17 +94,17 @@ fn text(path: &Path, private: bool) -> io::Result<String> {
     let facts = std::fs::metadata(path)?;
     let own = rustix::process::geteuid().as_raw();
     let by_others = facts.mode() & 0o022 != 0 || ![0, own].contains(&facts.uid());
-    // As in OpenSSH: who can write it decides where connections go.
+    // OpenSSH makes the same check: anyone who can write the file controls where connections go.
     if private && facts.is_file() && by_others {
-        return Err(io::Error::other("others can write it, so it is not used; chmod 600 it"));
+        return Err(io::Error::other("refusing to use the file because others can write it; run chmod 600 on it"));
     }
     if facts.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is too long to be a configuration"));
+        return Err(io::Error::other("the file is too large to be an SSH configuration"));
     }
     std::fs::read_to_string(path)
 }
 
-/// The files that `pattern` of an `Include` means, sorted.
+/// Returns the sorted files that match an `Include` pattern.
 fn found(pattern: &str, origin: Origin<'_>) -> Result<Vec<PathBuf>, String> {
     let path = super::tokens::at_home(pattern, origin.home);
     let path = origin.directory.join(path);

@@ -1,11 +1,12 @@
-//! From all lines to what they say about one host: `Host`, `Match`, the first word counts. Pure.
+//! Evaluates the configuration for one host, applying `Host` and `Match` blocks. The first value
+//! wins. Performs no I/O.
 
 use super::option::Options;
 use super::read::{Line, Says};
 use super::tokens::{Me, expand};
 use crate::remote::wildcard;
 
-/// What is said about the host asked for as `asked`, beyond what is `given`.
+/// Returns the host name and options for the host `asked`, starting from the `given` options.
 pub(super) fn resolve(
     files: &[Vec<Line>],
     me: &Me,
@@ -17,7 +18,8 @@ pub(super) fn resolve(
     walk.files(files)?;
     walk.host = walk.name()?;
     if walk.last_wanted {
-        // `Match final`: once more, with the host's own name, for what is not said yet.
+        // `Match final` triggers a second pass, with the resolved host name, for options that are
+        // still unset.
         walk.last = true;
         walk.options.host_name = Some(walk.host.replace('%', "%%"));
         walk.files(files)?;
@@ -39,7 +41,8 @@ impl Walk<'_> {
         files.iter().try_for_each(|lines| self.lines(lines, true))
     }
 
-    /// `active`: whether the lines before the first `Host` count, and any at all.
+    /// Applies `lines`. If `active` is false, none of them apply, including those before the first
+    /// `Host`.
     fn lines(&mut self, lines: &[Line], active: bool) -> Result<(), String> {
         let mut counts = active;
         for line in lines {
@@ -50,7 +53,8 @@ impl Walk<'_> {
                     counts = active && wildcard::list_matches(patterns, &self.host);
                 }
                 Says::Match(words) => {
-                    // It asks for the last pass also in a file that is included for other hosts.
+                    // `Match final` requests the final pass even from a file that is included for
+                    // other hosts.
                     self.last_wanted |=
                         words.first().is_some_and(|word| word.eq_ignore_ascii_case("final"));
                     counts = active && self.conditions(words).map_err(at)?;
@@ -69,7 +73,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Where the host is, as far as it is said.
+    /// Returns the host name according to the options so far.
     fn name(&self) -> Result<String, String> {
         let Some(name) = &self.options.host_name else { return Ok(self.host.clone()) };
         let expanded = expand(name, |token| (token == 'h').then(|| self.host.clone()));
@@ -92,7 +96,7 @@ impl Walk<'_> {
             let condition = condition.to_ascii_lowercase();
             let hit = match condition.as_str() {
                 "all" => true,
-                // It holds in the last pass, and does not ask for one.
+                // `canonical` matches in the final pass, but does not request one.
                 "canonical" => self.last,
                 "final" => {
                     self.last_wanted = true;
@@ -101,7 +105,8 @@ impl Walk<'_> {
                 _ => {
                     let value = value.or_else(|| words.next());
                     let value = value.ok_or_else(|| format!("Match {condition} has no value"))?;
-                    // What an earlier condition excludes need not be understood.
+                    // Once an earlier condition has failed, later ones are not evaluated and need
+                    // not be supported.
                     holds && self.condition(&condition, value)?
                 }
             };
@@ -122,7 +127,7 @@ impl Walk<'_> {
             "user" => Ok(hit(value, self.options.user.as_ref().unwrap_or(&self.me.user))),
             "localuser" => Ok(hit(value, &self.me.user)),
             "tagged" => Ok(hit(value, self.options.tag.as_deref().unwrap_or_default())),
-            // A command is started, and no shell for a person.
+            // We always run a command, never an interactive shell.
             "sessiontype" => Ok(hit(&lower, "exec")),
             _ => Err(format!("Match {condition} is not supported")),
         }

@@ -1,4 +1,4 @@
-//! Files and what they come to, case by case, and beside `ssh -G`.
+//! Tests of configuration resolution, both case by case and against `ssh -G`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ fn write(path: &Path, text: &str) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-/// What a file says about `host`, without the system's file.
+/// Resolves `host` against `text`, without the system-wide file.
 fn ask(text: &str, host: &str) -> Result<SshTarget, String> {
     let home = home(text);
     let file = home.path().join(".ssh/config");
@@ -153,7 +153,7 @@ fn a_circle_of_jump_hosts_is_refused() {
 fn a_proxy_command_that_is_a_jump_is_one() {
     for command in ["ssh -W %h:%p ops@gate", "/usr/bin/ssh -q -W '[%h]:%p' -l ops -p 22 gate"] {
         let via = ok(&format!("ProxyJump none\nHost gate\nHost x\nProxyCommand {command}\n"), "x");
-        assert!(via.via.is_none(), "said already: {via:?}");
+        assert!(via.via.is_none(), "the earlier ProxyJump wins: {via:?}");
         let via = ok(&format!("Host x\nProxyCommand {command}\n"), "x").via.unwrap();
         assert_eq!((via.address.as_str(), via.user.as_str()), ("gate", "ops"));
     }
@@ -161,7 +161,7 @@ fn a_proxy_command_that_is_a_jump_is_one() {
         let refused = ask(&format!("Host x\n  ProxyCommand {command}\n"), "x").unwrap_err();
         assert!(refused.contains("config:2: ProxyCommand"), "{command}: {refused}");
     }
-    // It is about another host.
+    // The unsupported option applies to a different host.
     assert!(ask("Host x\nProxyCommand nc %h %p\n", "y").is_ok());
 }
 
@@ -199,7 +199,7 @@ fn files_include_others_where_they_stand() {
     let config = SshConfig::read(me(home.path()), None).unwrap();
     let ask = |host| config.destination(host, Options::default()).unwrap();
     assert_eq!(ask("a").port, 1);
-    // Within the block of `a`, nothing is about `b`.
+    // A file included in the block for `a` does not apply to `b`.
     assert_eq!(ask("b").port, 9);
     assert_ne!(ask("c").user, "last");
     assert_eq!(ask("a").user, "last");
@@ -222,14 +222,14 @@ fn a_file_that_others_can_write_is_refused() {
 #[test]
 fn mistakes_are_named_with_their_line() {
     for (text, part) in [
-        ("\nPort none\n", "config:2: `none` is no port"),
+        ("\nPort none\n", "config:2: `none` is not a valid port"),
         ("User a b\n", "config:1: user takes one value"),
         ("IdentitiesOnly maybe\n", "`yes` or `no`"),
         ("StrictHostKeyChecking perhaps\n", "cannot be `perhaps`"),
         ("KnownHostsCommand /bin/x\n", "config:1: knownhostscommand is not supported"),
-        ("ConnectTimeout soon\n", "no time"),
-        ("IdentityFile ~/%q\n", "%q is not known"),
-        ("ProxyJump a;b\n", "`a;b` is no host"),
+        ("ConnectTimeout soon\n", "not a valid duration"),
+        ("IdentityFile ~/%q\n", "unsupported token %q"),
+        ("ProxyJump a;b\n", "`a;b` is not a valid host"),
         ("Match\n", "no condition"),
     ] {
         let error = ask(text, "h").unwrap_err();
@@ -257,7 +257,7 @@ fn jump_hosts_are_parsed() {
     }
 }
 
-/// Files about hosts, each compared with what `ssh -G` says.
+/// Configuration files whose results are compared with the output of `ssh -G`.
 const FILES: &[&str] = &[
     "Host a\n HostName %h.x\n Port 22\n User u\nHost *\n Port 23\n User v\n",
     "Host a b\n Port 1\nHost !a *\n Port 2\nHost *\n Port 3\n",
@@ -311,7 +311,7 @@ fn compare(said: &str, ours: &SshTarget, about: &str) {
     assert_eq!(ours.identities_only, one("identitiesonly") == "yes", "{about}");
     if !ours.keys.is_empty() {
         let files: Vec<PathBuf> = all("identityfile").iter().map(PathBuf::from).collect();
-        // `ssh -G` shows tokens as they are.
+        // `ssh -G` prints tokens unexpanded.
         let shown = files.iter().any(|file| file.to_string_lossy().contains('%'));
         assert!(shown || ours.keys == files, "{about}: {files:?}");
     }
@@ -319,7 +319,7 @@ fn compare(said: &str, ours: &SshTarget, about: &str) {
     assert_eq!(keys.hashed, one("hashknownhosts") == "yes", "{about}");
     let mode = match one("stricthostkeychecking") {
         "false" => HostKeyMode::Off,
-        // Unset is `ask` there.
+        // OpenSSH reports `ask` if the option is unset.
         "accept-new" | "ask" => HostKeyMode::AcceptNew,
         other => panic!("{other}"),
     };

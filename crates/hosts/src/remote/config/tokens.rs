@@ -1,8 +1,9 @@
-//! Tokens of `ssh_config(5)`: `%h` and its like, `${NAME}` and `~`. Pure.
+//! Expands the tokens of `ssh_config(5)`, such as `%h`, as well as `${NAME}` and `~`. Performs no
+//! I/O.
 
 use std::path::{Path, PathBuf};
 
-/// Who runs this, and where.
+/// The local user and machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Me {
     /// Home directory: `%d` and `~`.
@@ -11,12 +12,12 @@ pub(crate) struct Me {
     pub(crate) user: String,
     /// `%i`.
     pub(crate) uid: u32,
-    /// This machine's name: `%l`, and `%L` up to the first dot.
+    /// The control node's host name: `%l`, and `%L` up to the first dot.
     pub(crate) machine: String,
 }
 
 impl Me {
-    /// Who runs this process. The home directory is `$HOME`'s.
+    /// Returns the user who runs this process. The home directory comes from `$HOME`.
     pub(crate) fn now() -> Self {
         let uid = rustix::process::getuid().as_raw();
         let home = etcetera::home_dir().unwrap_or_else(|_| PathBuf::from("/nonexistent"));
@@ -25,24 +26,24 @@ impl Me {
     }
 }
 
-/// What the tokens of a host stand for.
+/// The values of the tokens for one host.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Names<'a> {
     pub(super) me: &'a Me,
-    /// `%h`: where it is.
+    /// `%h`: the resolved host name.
     pub(super) host: &'a str,
-    /// `%n`: as it was asked for.
+    /// `%n`: the host name as originally given.
     pub(super) asked: &'a str,
     /// `%p`.
     pub(super) port: u16,
     /// `%r`.
     pub(super) user: &'a str,
-    /// `%k`: under which name its key is known.
+    /// `%k`: the name under which the host key is recorded.
     pub(super) key_name: &'a str,
 }
 
 impl Names<'_> {
-    /// `text` with its tokens replaced.
+    /// Returns `text` with its tokens expanded.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         expand(text, |token| match token {
             'd' => Some(self.me.home.display().to_string()),
@@ -59,14 +60,14 @@ impl Names<'_> {
         })
     }
 
-    /// A file's name with `~`, tokens and variables of the environment replaced.
+    /// Expands `~`, tokens and environment variables in a file name.
     pub(super) fn path(&self, text: &str) -> Result<PathBuf, String> {
         let text = variables(text, |name| std::env::var(name).ok())?;
         Ok(at_home(&self.expand(&text)?, &self.me.home))
     }
 }
 
-/// Replaces `%x` by what `value` gives; `%%` is `%`.
+/// Replaces each `%x` with the result of `value`, and `%%` with `%`.
 pub(super) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Result<String, String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text.chars();
@@ -75,7 +76,7 @@ pub(super) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Resu
             ('%', Some('%')) => expanded.push('%'),
             ('%', Some(token)) => {
                 let replaced = value(token);
-                let replaced = replaced.ok_or_else(|| format!("%{token} is not known here"))?;
+                let replaced = replaced.ok_or_else(|| format!("unsupported token %{token}"))?;
                 expanded.push_str(&replaced);
             }
             ('%', None) => return Err(format!("`{text}` ends with a `%`")),
@@ -90,7 +91,7 @@ fn variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<Strin
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {
-        let (name, after) = after.split_once('}').ok_or(format!("`{text}`: `${{` has no end"))?;
+        let (name, after) = after.split_once('}').ok_or(format!("`{text}`: `${{` is not closed"))?;
         expanded.push_str(before);
         expanded.push_str(&value(name).ok_or(format!("${name} is not set"))?);
         rest = after;
@@ -99,7 +100,7 @@ fn variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<Strin
     Ok(expanded)
 }
 
-/// `~/` is the home directory.
+/// Expands a leading `~` to the home directory.
 pub(crate) fn at_home(text: &str, home: &Path) -> PathBuf {
     match text.strip_prefix("~/") {
         Some(rest) => home.join(rest),

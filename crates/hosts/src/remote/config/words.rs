@@ -1,9 +1,10 @@
-//! A line of `ssh_config(5)` as its keyword and arguments: quotes, backslashes, comments. Pure.
+//! Splits a line of `ssh_config(5)` into its keyword and arguments, handling quotes, backslashes
+//! and comments. Performs no I/O.
 
-/// Blanks between words.
+/// The whitespace characters that separate words.
 const BLANKS: [char; 4] = [' ', '\t', '\r', '\x0c'];
 
-/// The keyword in lower case and its arguments; `None` for a line that says nothing.
+/// Returns the lower-case keyword and its arguments, or `None` for a blank line or comment.
 pub(super) fn split(line: &str) -> Result<Option<(String, Vec<String>)>, &'static str> {
     let line = line.trim_matches(BLANKS);
     if line.is_empty() || line.starts_with('#') {
@@ -18,7 +19,7 @@ pub(super) fn split(line: &str) -> Result<Option<(String, Vec<String>)>, &'stati
     Ok(Some((keyword, arguments(rest)?)))
 }
 
-/// The words of `text` up to a comment.
+/// Splits `text` into words, stopping at a comment.
 fn arguments(text: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Vec::new();
     let mut rest = text.chars().peekable();
@@ -42,7 +43,7 @@ fn word(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Result<String, &
                     ' ' => quote.is_none(),
                     _ => false,
                 };
-                // Before anything else it is itself.
+                // Before any other character, a backslash is literal.
                 word.push(rest.next_if(escapes).unwrap_or('\\'));
             }
             ('"' | '\'', None) => quote = Some(c),

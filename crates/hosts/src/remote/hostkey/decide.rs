@@ -1,4 +1,4 @@
-//! From what is recorded and what is offered to a verdict. Pure.
+//! Compares an offered host key with the recorded keys. Performs no I/O.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,12 +8,12 @@ use russh::keys::{Algorithm, HashAlg, PublicKey};
 
 use super::records::{Marker, Record, lookup_name};
 
-/// A line of a file.
+/// The location of a line in a `known_hosts` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The file.
     pub file: PathBuf,
-    /// The line, from 1.
+    /// The 1-based line number.
     pub line: usize,
 }
 
@@ -23,36 +23,37 @@ impl fmt::Display for Place {
     }
 }
 
-/// What the records say of an offered key.
+/// The result of comparing an offered key with the recorded keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is recorded for this host.
+    /// The key is recorded for this host.
     Known,
     /// Nothing is recorded for this host.
     Unknown,
-    /// Keys are recorded for this host, and it is none of them. Another type of key is another key:
-    /// else anybody could get in between by offering one.
+    /// Keys are recorded for this host, but the offered key is not among them. A key of a different
+    /// type also counts as changed, because otherwise an attacker could intercept the connection by
+    /// offering one.
     Changed {
-        /// Where one of them is recorded; the one of the same type, if there is.
+        /// The location of a recorded key, preferably one of the same type.
         place: Place,
-        /// Its type and fingerprint.
+        /// The recorded key's type and fingerprint.
         known: String,
     },
-    /// It is revoked.
+    /// The key is revoked.
     Revoked(Place),
     /// Only a certificate authority is recorded for this host.
     Authority(Place),
 }
 
-/// Decides on the key that `host` offers on `port`.
+/// Returns the verdict on the key that `host` offers on `port`.
 pub fn decide(records: &[Record], host: &str, port: u16, key: &PublicKey) -> Verdict {
     let name = lookup_name(host, port);
     let verdict = decide_name(records, &name, key);
     if verdict != Verdict::Unknown {
         return verdict;
     }
-    // As in OpenSSH, a host known without its port is known with it too; but another key there
-    // says nothing about this port.
+    // As in OpenSSH, a key recorded without a port is accepted on any port, but a mismatch with
+    // that key says nothing about this port.
     match decide_name(records, &host.to_ascii_lowercase(), key) {
         Verdict::Known => Verdict::Known,
         revoked @ Verdict::Revoked(_) => revoked,
@@ -60,8 +61,8 @@ pub fn decide(records: &[Record], host: &str, port: u16, key: &PublicKey) -> Ver
     }
 }
 
-/// Whether a line for `host` on `port` trusts the authority `key`. A host known without its port is
-/// known with it too.
+/// Returns whether a line for `host` on `port` trusts the authority `key`. A line without a port
+/// applies to every port.
 pub(super) fn trusts(records: &[Record], host: &str, port: u16, key: &KeyData) -> bool {
     records.iter().any(|record| {
         let about =
@@ -70,7 +71,7 @@ pub(super) fn trusts(records: &[Record], host: &str, port: u16, key: &KeyData) -
     })
 }
 
-/// Where `key` is revoked for `host` on `port`.
+/// Returns the line that revokes `key` for `host` on `port`, if any.
 pub(super) fn revoked(records: &[Record], host: &str, port: u16, key: &KeyData) -> Option<Place> {
     let revokes = |record: &&Record| {
         let about =
@@ -80,7 +81,7 @@ pub(super) fn revoked(records: &[Record], host: &str, port: u16, key: &KeyData) 
     records.iter().find(revokes).map(place)
 }
 
-/// Whether any authority is trusted for `host` on `port`.
+/// Returns whether any authority is trusted for `host` on `port`.
 pub(super) fn has_authority(records: &[Record], host: &str, port: u16) -> bool {
     let named = |name: &str| {
         records.iter().any(|record| record.marker == Marker::Authority && record.names(name))
@@ -88,8 +89,8 @@ pub(super) fn has_authority(records: &[Record], host: &str, port: u16) -> bool {
     named(&lookup_name(host, port)) || named(&host.to_ascii_lowercase())
 }
 
-/// The types of the plain keys recorded for `host` on `port`; those of the host without its port
-/// when there are none.
+/// Returns the types of the plain keys recorded for `host` on `port`, falling back to those
+/// recorded without a port.
 pub(super) fn algorithms(records: &[Record], host: &str, port: u16) -> Vec<Algorithm> {
     let of = |name: &str| -> Vec<Algorithm> {
         let about = records.iter().filter(|record| record.names(name));

@@ -1,4 +1,5 @@
-//! Writing down the key of a new host: append under a lock, so that runs at once lose no line.
+//! Records the key of a new host. The line is appended under a lock, so concurrent runs lose no
+//! lines.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -11,11 +12,11 @@ use rustix::fs::FlockOperation;
 use super::super::RemoteError;
 use super::records::{self, Marker, Record};
 
-/// Appends `name key`, the name `hashed` if so, unless it is there already.
+/// Appends `name key` unless it is already present, hashing the name if `hashed` is set.
 ///
 /// # Errors
-/// The file cannot be written; or another connection has just recorded another key of the same host,
-/// so that one of the two does not lead to it.
+/// Returns an error if the file cannot be written, or if another connection has just recorded a
+/// different key for the same host, which means that one of the two did not reach that host.
 pub(super) fn learn(
     path: &Path,
     name: &str,
@@ -39,14 +40,14 @@ pub(super) fn learn(
             other.line
         ),
         hint: Some(format!(
-            "compare both with the host's own; if the recorded one is wrong: ssh-keygen -R '{name}' -f \
-             '{}'",
+            "compare both with the host's real key; if the recorded one is wrong: \
+                 ssh-keygen -R '{name}' -f '{}'",
             path.display()
         )),
     })
 }
 
-/// The other key that `name` has in the file by now, if it has.
+/// Appends the key, unless the file now has a different key for `name`, which is returned instead.
 fn append(path: &Path, name: &str, hashed: bool, key: &PublicKey) -> io::Result<Option<Record>> {
     if let Some(dir) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -56,7 +57,7 @@ fn append(path: &Path, name: &str, hashed: bool, key: &PublicKey) -> io::Result<
     rustix::fs::flock(&file, FlockOperation::LockExclusive)?;
     let mut text = String::new();
     file.read_to_string(&mut text)?;
-    // Somebody else may have learned it since it was looked up, or another one.
+    // Another process may have recorded this key, or a different one, since the lookup.
     let records = records::parse(path, &text);
     if records.iter().any(|record| record.says(name, key)) {
         return Ok(None);
@@ -66,13 +67,13 @@ fn append(path: &Path, name: &str, hashed: bool, key: &PublicKey) -> io::Result<
         return Ok(Some(other));
     }
     let public = key.to_openssh().map_err(io::Error::other)?;
-    // Without the comment, which says nothing about the host.
+    // Drop the key's comment, which says nothing about the host.
     let public: Vec<&str> = public.splitn(3, ' ').take(2).collect();
     let name = if hashed { records::hashed(name, &rand::random()) } else { name.to_owned() };
     let line = format!("{name} {}", public.join(" "));
     let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     file.seek(SeekFrom::End(0))?;
-    // One write: a reader never sees half a line.
+    // Use a single write, so that a reader never sees a partial line.
     file.write_all(format!("{gap}{line}\n").as_bytes())?;
     file.sync_data()?;
     Ok(None)

@@ -1,12 +1,12 @@
-//! Host keys: is this the host that is known under this name?
+//! Host key verification.
 //!
-//! The rules are OpenSSH's (`sshd(8)` on the format of `known_hosts`, `ssh_config(5)`
-//! `StrictHostKeyChecking`), and stricter in three places: a file that cannot be read is an error,
-//! a revoked key is refused even where checking is off, and a host that only a `@cert-authority`
-//! line covers is refused when it shows a plain key or a certificate that is not good.
+//! The rules are OpenSSH's (`sshd(8)` for the `known_hosts` format, `ssh_config(5)` for
+//! `StrictHostKeyChecking`), but stricter in three ways: an unreadable file is an error, a revoked
+//! key is rejected even if checking is off, and a host covered only by a `@cert-authority` line is
+//! rejected if it presents a plain key or an invalid certificate.
 //!
-//! [`parse`] parses, [`decide()`] decides (both pure), [`HostKeys`] reads and learns. Knows nothing
-//! of connections.
+//! [`parse`] and [`decide()`] are pure, while [`HostKeys`] reads the files and records new keys.
+//! This module does not open connections.
 
 mod certificate;
 mod decide;
@@ -25,65 +25,65 @@ pub use records::{Record, parse};
 
 use super::RemoteError;
 
-/// What to do about host keys: `ansible_host_key_checking` and `--host-key-checking`.
+/// The host key policy, set by `ansible_host_key_checking` and `--host-key-checking`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HostKeyMode {
-    /// Only hosts that are known already.
+    /// Accept only hosts that are already known.
     Yes,
-    /// Learn the key of a host that is not known; refuse a changed or revoked one.
+    /// Record the key of an unknown host, and reject a changed or revoked key.
     #[default]
     AcceptNew,
-    /// Accept any key, with a warning each time. A revoked key is refused even so.
+    /// Accept any key except a revoked one, with a warning each time.
     Off,
 }
 
-/// The files that say which host has which key, and the policy.
+/// The `known_hosts` files and the host key policy.
 #[derive(Clone, Debug)]
 pub struct HostKeys {
-    /// Read in this order; a file that is not there is empty.
+    /// The files to read, in order. A missing file is treated as empty.
     pub files: Vec<PathBuf>,
-    /// Where a new key is written; `None` where none is to be (`/dev/null`).
+    /// The file to which new keys are written, or `None` if they are not recorded (`/dev/null`).
     pub learn_into: Option<PathBuf>,
-    /// Names are written hashed (`HashKnownHosts`).
+    /// Whether host names are hashed when written (`HashKnownHosts`).
     pub hashed: bool,
     /// The policy.
     pub mode: HostKeyMode,
 }
 
-/// What is recorded for a host, so that a server with several keys can be asked for one that can be
-/// compared.
+/// The kinds of keys recorded for a host, used to request a verifiable key from a server that has
+/// several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// The types of its keys.
+    /// The types of the recorded keys.
     pub algorithms: Vec<Algorithm>,
-    /// An authority is trusted to sign its certificate.
+    /// Whether an authority is trusted to sign the host's certificate.
     pub certificate: bool,
 }
 
-/// A key that was accepted, and what a person should be told about it.
+/// The reason that a key was accepted, with the details to show the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Accepted {
-    /// It is the known one.
+    /// The key matches a recorded one.
     Known,
-    /// It was not known and is now.
+    /// The key was unknown and has been recorded.
     Learned {
-        /// Its fingerprint.
+        /// The key's fingerprint.
         fingerprint: String,
     },
-    /// It was accepted only because checking is off.
+    /// The key was accepted only because checking is off.
     Unchecked {
-        /// Why a check would have objected.
+        /// The problem that a check would have reported.
         warning: String,
     },
 }
 
 impl HostKeys {
-    /// Checks the key that a host offers, and learns it where the policy says so.
+    /// Checks the key that a host offers, and records it if the policy allows.
     ///
     /// # Errors
-    /// The key is changed, revoked, or not known and may not be learned; a file cannot be read or
-    /// written.
+    /// Returns an error if the key has changed, is revoked, or is unknown and may not be recorded,
+    /// or if a file cannot be read or written.
     pub fn check(&self, host: &str, port: u16, key: &PublicKey) -> Result<Accepted, RemoteError> {
         let records = self.read(host)?;
         let verdict = decide(&records, host, port, key);
@@ -93,7 +93,7 @@ impl HostKeys {
             (Verdict::Known, _) => Ok(Accepted::Known),
             (Verdict::Revoked(place), _) => Err(refused(
                 format!("the key of {name} is REVOKED ({place}): {fingerprint}"),
-                "do not connect; ask who runs the host for its new key".to_owned(),
+                "do not connect; ask the host's administrator for its new key".to_owned(),
             )),
             (verdict, HostKeyMode::Off) => Ok(Accepted::Unchecked {
                 warning: format!(
@@ -106,20 +106,21 @@ impl HostKeys {
                     Ok(Accepted::Learned { fingerprint })
                 }
                 None => Ok(Accepted::Unchecked {
-                    warning: format!("the key of {name} is recorded nowhere: {fingerprint}"),
+                    warning: format!("the key of {name} is not recorded anywhere: {fingerprint}"),
                 }),
             },
             (Verdict::Unknown, HostKeyMode::Yes) => Err(refused(
                 format!("the key of {name} is not known: {fingerprint}"),
                 format!(
-                    "compare it with the host's own, then: ssh-keyscan -p {port} {host} >> {}",
+                    "compare it with the host's real key, then: ssh-keyscan -p {port} \
+                         {host} >> {}",
                     self.place()
                 ),
             )),
             (Verdict::Changed { place, known }, _) => Err(refused(
                 format!(
-                    "the key of {name} has CHANGED: known is {known} ({place}), it offers \
-                     {fingerprint}"
+                    "the key of {name} has CHANGED: the known key is {known} ({place}), \
+                         but the host offers {fingerprint}"
                 ),
                 format!(
                     "if the host was rebuilt: ssh-keygen -R '{name}' -f '{}'",
@@ -127,17 +128,19 @@ impl HostKeys {
                 ),
             )),
             (Verdict::Authority(place), _) => Err(refused(
-                format!("{name} must show a host certificate ({place}), it offers {fingerprint}"),
+                format!("{name} must show a host certificate ({place}), but offers the plain key \
+                     {fingerprint}"),
                 format!("record the host's own key in {}", self.place()),
             )),
         }
     }
 
-    /// Checks the certificate that a host shows at `now`, in seconds since 1970. One that no
-    /// `@cert-authority` line covers counts as the plain key inside it.
+    /// Checks the certificate that a host presents at `now`, in seconds since the Unix epoch. A
+    /// certificate that no `@cert-authority` line covers is treated as the plain key inside it.
     ///
     /// # Errors
-    /// As of [`HostKeys::check`]; or the certificate is not good for this host.
+    /// Returns the errors of [`HostKeys::check`], or an error if the certificate is invalid for
+    /// this host.
     pub fn check_certificate(
         &self,
         host: &str,
@@ -152,7 +155,7 @@ impl HostKeys {
             let fingerprint = authority.fingerprint(HashAlg::Sha256);
             return Err(refused(
                 format!("the authority of {host} is REVOKED ({place}): {fingerprint}"),
-                "do not connect; ask who runs the host for its new key".to_owned(),
+                "do not connect; ask the host's administrator for its new key".to_owned(),
             ));
         }
         let plain = decide(&records, host, port, &key);
@@ -168,15 +171,16 @@ impl HostKeys {
             }),
             (Some(why), _) => Err(refused(
                 format!("the certificate of {host} is not accepted: {why}"),
-                format!("have it signed anew, or record the host's own key in {}", self.place()),
+                format!("have the certificate reissued, or record the host's own key in {}", self.place()),
             )),
         }
     }
 
-    /// What to ask a server for first, so that it shows what can be compared.
+    /// Returns the key types to request first, so that the server presents a key that can be
+    /// verified.
     ///
     /// # Errors
-    /// A file cannot be read.
+    /// Returns an error if a file cannot be read.
     pub fn wanted(&self, host: &str, port: u16) -> Result<Wanted, RemoteError> {
         let records = self.read(host)?;
         Ok(Wanted {
@@ -185,7 +189,7 @@ impl HostKeys {
         })
     }
 
-    /// Where a person shall write a key.
+    /// Returns the file in which the user should record a key.
     fn place(&self) -> String {
         let file = self.learn_into.as_ref().or(self.files.first());
         file.map_or_else(|| "~/.ssh/known_hosts".to_owned(), |file| file.display().to_string())
@@ -218,7 +222,7 @@ impl fmt::Display for Verdict {
         match self {
             Self::Known => f.write_str("known"),
             Self::Unknown => f.write_str("not known"),
-            Self::Changed { place, known } => write!(f, "changed, known is {known} ({place})"),
+            Self::Changed { place, known } => write!(f, "changed, the known key is {known} ({place})"),
             Self::Revoked(place) => write!(f, "revoked ({place})"),
             Self::Authority(place) => write!(f, "covered by an authority ({place})"),
         }

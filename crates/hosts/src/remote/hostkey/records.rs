@@ -1,4 +1,5 @@
-//! The format of `known_hosts` (sshd(8)): markers, patterns, negation, hashed names. Pure.
+//! Parses the `known_hosts` format (sshd(8)): markers, patterns, negation and hashed names.
+//! Performs no I/O.
 
 use std::path::{Path, PathBuf};
 
@@ -10,16 +11,16 @@ use sha1::Sha1;
 
 use crate::remote::wildcard;
 
-/// The standard port: names on it are written without it.
+/// The standard SSH port, which is omitted from recorded names.
 const STANDARD_PORT: u16 = 22;
 
-/// Of the salt of a hashed name: as many as SHA-1 gives.
+/// The salt length of a hashed name, equal to the size of a SHA-1 digest.
 pub(super) const SALT_BYTES: usize = 20;
 
-/// What a line says of its key.
+/// The marker at the start of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Marker {
-    /// Nothing: it is a host's key.
+    /// No marker: a plain host key.
     None,
     /// `@revoked`.
     Revoked,
@@ -27,7 +28,7 @@ pub(super) enum Marker {
     Authority,
 }
 
-/// One line that has a key.
+/// A `known_hosts` line that contains a key.
 #[derive(Clone, Debug)]
 pub struct Record {
     pub(super) file: PathBuf,
@@ -37,8 +38,8 @@ pub struct Record {
     pub(super) key: PublicKey,
 }
 
-/// The lines of a file that have a key. Others (comments, blank, damaged) say nothing about any
-/// host, as in OpenSSH.
+/// Parses the lines that contain a key. As in OpenSSH, comments, blank lines and malformed lines
+/// are ignored.
 pub fn parse(file: &Path, text: &str) -> Vec<Record> {
     let numbered = (1..).zip(text.lines());
     numbered.filter_map(|(line, content)| record(file, line, content)).collect()
@@ -57,14 +58,14 @@ fn record(file: &Path, line: usize, content: &str) -> Option<Record> {
     Some(Record { file: file.to_owned(), line, marker, names: names.to_owned(), key })
 }
 
-/// Under which name a host is looked up and written: lower case, `[name]:port` off the standard
-/// port.
+/// Returns the name under which a host is looked up and recorded: lower case, and `[name]:port` for
+/// a non-standard port.
 pub(super) fn lookup_name(host: &str, port: u16) -> String {
     let host = host.to_ascii_lowercase();
     if port == STANDARD_PORT { host } else { format!("[{host}]:{port}") }
 }
 
-/// A name as `HashKnownHosts` writes it: `|1|salt|hash`.
+/// Hashes a name as `HashKnownHosts` does: `|1|salt|hash`.
 pub(super) fn hashed(name: &str, salt: &[u8; SALT_BYTES]) -> String {
     let mac = <Hmac<Sha1> as KeyInit>::new_from_slice(salt).map(|mut mac| {
         mac.update(name.as_bytes());
@@ -76,12 +77,12 @@ pub(super) fn hashed(name: &str, salt: &[u8; SALT_BYTES]) -> String {
 }
 
 impl Record {
-    /// Whether the line gives `key` to this name (from [`lookup_name`]).
+    /// Returns whether the line records `key` for this name (from [`lookup_name`]).
     pub(super) fn says(&self, name: &str, key: &PublicKey) -> bool {
         self.marker == Marker::None && self.key.key_data() == key.key_data() && self.names(name)
     }
 
-    /// Whether the line is about this name (from [`lookup_name`]).
+    /// Returns whether the line applies to this name (from [`lookup_name`]).
     pub(super) fn names(&self, name: &str) -> bool {
         if let Some(hashed) = self.names.strip_prefix("|1|") {
             return hash_matches(hashed, name).unwrap_or(false);
@@ -91,7 +92,8 @@ impl Record {
     }
 }
 
-/// `salt|HMAC-SHA1(salt, name)`, both base64.
+/// Returns whether `name` matches `hashed`, which is `salt|HMAC-SHA1(salt, name)` with both parts
+/// in base64.
 fn hash_matches(hashed: &str, name: &str) -> Option<bool> {
     let (salt, hash) = hashed.split_once('|')?;
     let mut mac = Hmac::<Sha1>::new_from_slice(&STANDARD.decode(salt).ok()?).ok()?;

@@ -1,4 +1,4 @@
-//! The decision table, case by case.
+//! Tests for each case of the host key decision table.
 
 use std::path::Path;
 
@@ -139,7 +139,7 @@ fn keys_in(dir: &Path, mode: HostKeyMode) -> HostKeys {
     HostKeys { files: vec![file.clone()], learn_into: Some(file), hashed: false, mode }
 }
 
-/// The file of [`keys_in`].
+/// Returns the `known_hosts` file of [`keys_in`].
 fn file_of(keys: &HostKeys) -> &Path {
     &keys.files[0]
 }
@@ -195,7 +195,7 @@ fn of_two_keys_that_are_learned_at_once_the_second_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let keys = keys_in(dir.path(), HostKeyMode::AcceptNew);
     let offered: Vec<PublicKey> = (0..8).map(|_| key()).collect();
-    // All have been looked up and found unknown when the first is recorded.
+    // Simulate that every connection found the host unknown before the first key was recorded.
     let file = file_of(&keys);
     let results: Vec<_> = std::thread::scope(|scope| {
         let learn = |key| scope.spawn(move || super::learn::learn(file, "new.example", false, key));

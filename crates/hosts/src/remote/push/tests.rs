@@ -19,7 +19,7 @@ fn run(shell: &str, line: &str, home: &Path, input: &[u8]) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // A script that ends early does not read it all.
+    // A script that exits early does not read all of its input.
     let _ = child.stdin.take().unwrap().write_all(input);
     child.wait_with_output().unwrap()
 }
@@ -28,14 +28,14 @@ fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// In the place of an executor: a script that shows its arguments.
+/// A stand-in for the executor that prints its arguments.
 const PROGRAM: &[u8] = b"#!/bin/sh\nprintf '<%s>' \"$@\"\n";
 
 fn sha256() -> String {
     hex::encode(Sha256::digest(PROGRAM))
 }
 
-/// The line that takes an executor.
+/// Returns the command line that receives an executor.
 fn take(sha256: &str, nonce: &str, packing: &str) -> String {
     script(TAKE, &[sha256, beginning(sha256), nonce, packing])
 }
@@ -140,7 +140,7 @@ fn a_damaged_executor_is_not_started() {
     assert!(said.contains(" push "), "{said}");
 }
 
-/// A directory with only these of the system's programs.
+/// Creates a directory that contains only the named system programs.
 fn programs(names: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for name in names {
@@ -151,7 +151,7 @@ fn programs(names: &[&str]) -> tempfile::TempDir {
     dir
 }
 
-/// What the probe says when the programs in `path` are all that there are.
+/// Returns the probe's output when only the programs in `path` are available.
 fn probed(home: &Path, path: &Path) -> String {
     let line = probe(&Way::Direct, &Start::new(Some(sha256())));
     let output = Command::new("/bin/sh")
@@ -167,20 +167,20 @@ fn probed(home: &Path, path: &Path) -> String {
 fn what_was_verified_in_this_boot_is_not_hashed_again() {
     let home = tempfile::tempdir().unwrap();
     run("/bin/sh", &take(&sha256(), "n", "raw"), home.path(), PROGRAM);
-    // No program that hashes.
+    // No hashing program is available.
     let bare = programs(&["id", "stat", "uname", "tr"]);
     let starts = || probed(home.path(), bare.path()).starts_with("<host>");
     assert!(starts());
     let stamp = cached(home.path()).with_extension("ok");
     let good = std::fs::read_to_string(&stamp).unwrap();
-    // As after another boot, which may have followed a power cut.
+    // Simulate a reboot, which may have followed a power cut.
     let other = format!("{}{}", "0".repeat(36), &good[36..]);
     for stale in [other.as_str(), "", "\n", &good[..good.len() / 2]] {
         std::fs::write(&stamp, stale).unwrap();
         assert!(!starts(), "{stale:?}");
     }
     assert!(probed(home.path(), Path::new("/usr/bin")).starts_with("<host>"), "hashed");
-    assert_eq!(std::fs::read_to_string(&stamp).unwrap(), good, "and known again");
+    assert_eq!(std::fs::read_to_string(&stamp).unwrap(), good, "the stamp is rewritten");
     assert!(starts());
 }
 
@@ -190,7 +190,7 @@ fn whatever_is_done_to_the_file_is_noticed() {
     let bare = programs(&["id", "stat", "uname", "tr"]);
     let file = cached(home.path());
     let damages: [&dyn Fn(); 3] = [
-        // The same length, and the same date.
+        // Keep the same length and modification time.
         &|| {
             let date = std::fs::metadata(&file).unwrap().modified().unwrap();
             std::fs::write(&file, PROGRAM.to_ascii_uppercase()).unwrap();
@@ -216,7 +216,7 @@ fn a_directory_that_is_a_link_is_passed_over() {
     let (home, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     std::fs::create_dir(home.path().join(".cache")).unwrap();
     std::os::unix::fs::symlink(elsewhere.path(), home.path().join(".cache/k3sup-rs")).unwrap();
-    // One of its own, as the next place is shared by all runs of this test.
+    // Use a unique program, because the fallback directory is shared by all runs of this test.
     let program = format!("#!/bin/sh\n# {}\n", home.path().display());
     let hash = hex::encode(Sha256::digest(&program));
     let line = take(&hash, "n", "raw");

@@ -1,4 +1,4 @@
-//! Which algorithms are offered, the best first: strong ones only.
+//! The SSH algorithms to offer, in order of preference. Only strong ones are included.
 
 use russh::keys::ssh_key::Algorithm;
 use russh::keys::{EcdsaCurve, HashAlg};
@@ -14,7 +14,8 @@ pub(super) const HOST_KEYS: [Algorithm; 6] = [
     Algorithm::Rsa { hash: Some(HashAlg::Sha256) },
 ];
 
-/// No CBC. AES first: both sides nearly always have instructions for it.
+/// Ciphers in order of preference, without CBC. AES comes first because both sides almost always
+/// have hardware support for it.
 pub(super) const CIPHERS: [cipher::Name; 5] = [
     cipher::AES_256_GCM,
     cipher::CHACHA20_POLY1305,
@@ -23,8 +24,8 @@ pub(super) const CIPHERS: [cipher::Name; 5] = [
     cipher::AES_128_CTR,
 ];
 
-/// Key exchange: what is safe after quantum computers first, then X25519, then the curves of NIST, which a server
-/// under FIPS has in its place, then finite fields, which are slow.
+/// Key exchanges in order of preference: post-quantum, then X25519, then the NIST curves that FIPS
+/// servers use instead, and finally the slow finite-field groups.
 pub(super) const KEY_EXCHANGES: [kex::Name; 14] = [
     kex::MLKEM768X25519_SHA256,
     kex::CURVE25519,
@@ -42,8 +43,8 @@ pub(super) const KEY_EXCHANGES: [kex::Name; 14] = [
     kex::EXTENSION_OPENSSH_STRICT_KEX_AS_CLIENT,
 ];
 
-/// The types of key that are known for the host come first: a server with several keys shall show
-/// the one that can be compared.
+/// Orders the host key algorithms with the `known` types first, so that a server with several keys
+/// presents one that can be verified.
 pub(super) fn order(known: &[Algorithm]) -> Vec<Algorithm> {
     let is_known = |algorithm: &Algorithm| {
         known.iter().any(|known| match (known, algorithm) {

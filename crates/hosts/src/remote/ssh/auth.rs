@@ -1,4 +1,5 @@
-//! Logging in: keys and certificates, the password; a bounded number of tries. Agent forwarding is never asked for.
+//! SSH authentication with keys, certificates and a password, within a bounded number of attempts.
+//! Agent forwarding is never requested.
 
 use std::path::Path;
 
@@ -17,14 +18,14 @@ use crate::remote::RemoteError;
 use crate::remote::target::{Agent, SshTarget};
 use crate::secret::Secret;
 
-/// Keys that are offered at most when there is a password to try after them: one less than OpenSSH's
-/// `MaxAuthTries`. Without one it is for the server to say when it is enough.
+/// The maximum number of keys to offer if a password remains to be tried, which is one less than
+/// OpenSSH's `MaxAuthTries`. Without a password, the server sets the limit.
 const KEYS_MAX: usize = 5;
 
-/// Questions in a row that a server may ask before a login counts as refused.
+/// The maximum number of keyboard-interactive rounds before the login counts as refused.
 const QUESTIONS_MAX: usize = 5;
 
-/// Logs in or says what was tried.
+/// Authenticates, or returns an error that lists what was tried.
 pub(super) async fn login(
     handle: &mut Handle<Client>,
     target: &SshTarget,
@@ -35,7 +36,7 @@ pub(super) async fn login(
         Ok(true) => Ok(()),
         Ok(false) => Err(attempt.refused()),
         Err(error) => Err(RemoteError::Unreachable {
-            message: format!("lost {} while logging in: {error}", target.address),
+            message: format!("lost the connection to {} while logging in: {error}", target.address),
             hint: None,
         }),
     }
@@ -44,10 +45,10 @@ pub(super) async fn login(
 struct Attempt<'a> {
     handle: &'a mut Handle<Client>,
     target: &'a SshTarget,
-    /// For the message when all fails.
+    /// The credentials tried so far, for the error message.
     tried: Vec<String>,
     offered: usize,
-    /// What the server still accepts, once it has said.
+    /// The methods that the server still accepts, once it has listed them.
     methods: Option<MethodSet>,
 }
 
@@ -69,18 +70,18 @@ impl Attempt<'_> {
             }
         }
         if self.handle.is_closed() {
-            self.tried.push("(the server takes no more tries)".to_owned());
+            self.tried.push("(the server allows no more attempts)".to_owned());
             return Ok(false);
         }
         if let Some(password) = &self.target.password {
             return self.password(password).await;
         }
-        // Some servers let in whom the network vouches for.
+        // Some servers rely on network-level authentication and accept the `none` method.
         let result = self.handle.authenticate_none(self.target.user.clone()).await;
         Ok(result.is_ok_and(|result| self.accepted(result)))
     }
 
-    /// All that there is to log in with.
+    /// Collects all available credentials.
     async fn known(
         &mut self,
         keys: &KeyRing,
@@ -92,7 +93,7 @@ impl Attempt<'_> {
         for path in &self.target.certificates {
             match public::certificate(path) {
                 Some(certificate) => certificates.push((path.clone(), certificate)),
-                None => self.tried.push(format!("({} is no user certificate)", path.display())),
+                None => self.tried.push(format!("({} is not a user certificate)", path.display())),
             }
         }
         Known {
@@ -107,15 +108,16 @@ impl Attempt<'_> {
         }
     }
 
-    /// The running agent, bound to this session where it knows how, so that keys that are limited
-    /// to a destination can be used.
+    /// Connects to the agent and binds it to this session if it supports that, so that
+    /// destination-constrained keys can be used.
     async fn agent(&self, socket: Option<&Path>) -> Option<AgentClient<UnixStream>> {
         let socket = socket?;
         let mut agent = AgentClient::connect_uds(socket).await.ok()?;
         if let Some(binding) = self.handle.agent_session_binding()
             && agent.bind_session(binding, false).await.is_err()
         {
-            // An older agent: it has no such keys either. Its connection may be out of step.
+            // An older agent has no such keys anyway. Reconnect, because the connection may be out
+            // of sync.
             return AgentClient::connect_uds(socket).await.ok();
         }
         Some(agent)
@@ -128,7 +130,7 @@ impl Attempt<'_> {
         offer: &Offer,
     ) -> Result<bool, russh::Error> {
         let shown = match (&offer.shown, &offer.holder) {
-            // Only its passphrase shows which key it is.
+            // The public key is unknown until the file is decrypted.
             (Shown::Closed, Holder::File(path)) => match keys.load(path).await {
                 Ok(key) => Shown::Key(key.public_key().clone()),
                 Err(reason) => {
@@ -178,7 +180,8 @@ impl Attempt<'_> {
             if self.accepted(result) {
                 return Ok(true);
             }
-            // Refused as wrong, it is not tried again; refused as a way, it was not looked at.
+            // If the password was wrong, do not try it again. If the method was refused, the
+            // password was never checked.
             if self.allows(MethodKind::Password) {
                 return Ok(false);
             }
@@ -187,12 +190,12 @@ impl Attempt<'_> {
             self.tried.push("password (keyboard-interactive)".to_owned());
             return self.converse(password).await;
         }
-        self.tried.push("(the server takes no password)".to_owned());
+        self.tried.push("(the server does not accept passwords)".to_owned());
         Ok(false)
     }
 
-    /// Answers the one question that hides what is typed with the password; another is not ours to
-    /// answer.
+    /// Performs keyboard-interactive authentication, answering a single non-echoing prompt with the
+    /// password. Any other prompt fails the attempt.
     async fn converse(&mut self, password: &Secret) -> Result<bool, russh::Error> {
         let user = self.target.user.clone();
         let mut response = self.handle.authenticate_keyboard_interactive_start(user, None).await?;
@@ -217,14 +220,15 @@ impl Attempt<'_> {
         Ok(false)
     }
 
-    /// `Some` of the hash to sign with; `None` for an RSA key where the server takes only SHA-1.
+    /// Returns the hash algorithm to sign with, or `None` for an RSA key if the server accepts only
+    /// SHA-1.
     async fn hash_for(&mut self, key: &PublicKey) -> Result<Option<Option<HashAlg>>, russh::Error> {
         if !key.algorithm().is_rsa() {
             return Ok(Some(None));
         }
         match self.handle.best_supported_rsa_hash().await? {
             Some(None) => {
-                self.tried.push("(an RSA key: the server takes only SHA-1 for it)".to_owned());
+                self.tried.push("(an RSA key: the server accepts only SHA-1 for it)".to_owned());
                 Ok(None)
             }
             Some(hash) => Ok(Some(hash)),
@@ -263,7 +267,7 @@ impl Attempt<'_> {
             tried => format!("tried {}", tried.join(", ")),
         };
         RemoteError::Authentication {
-            message: format!("{who} is not let in: {tried}"),
+            message: format!("authentication failed for {who}: {tried}"),
             hint: Some(
                 "check ansible_user and ansible_ssh_private_key_file, or add the key to ssh-agent"
                     .to_owned(),

@@ -1,4 +1,4 @@
-//! A logged-in connection, and commands on channels of it.
+//! An authenticated SSH connection, and commands that run on its channels.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::remote::RemoteError;
 use crate::remote::pipe::{Pipe, Said};
 use crate::remote::shell::Distance;
 
-/// Messages of a channel that wait for their reader.
+/// The number of channel messages buffered for the reader.
 const QUEUE_LENGTH: usize = 64;
 
-/// A terminal that changes no byte and echoes none (RFC 4254, 8).
+/// The terminal modes that disable all translation and echo (RFC 4254, section 8).
 const RAW: [(Pty, u32); 14] = [
     (Pty::ISTRIP, 0),
     (Pty::INLCR, 0),
@@ -36,24 +36,24 @@ const RAW: [(Pty, u32); 14] = [
     (Pty::CS8, 1),
 ];
 
-/// SSH's number for standard error (RFC 4254, 5.2).
+/// The SSH data type code for standard error (RFC 4254, section 5.2).
 const STANDARD_ERROR: u32 = 1;
 
-/// A connection on which commands can be run. Closed when it and all its pipes are dropped.
+/// A connection on which commands can be run. It closes when it and all of its pipes are dropped.
 #[derive(Clone)]
 pub(in crate::remote) struct Connection {
     pub(super) handle: Arc<Handle<Client>>,
-    /// Where it leads to.
+    /// The address of the remote end.
     pub(super) peer: String,
-    /// How far the host is.
+    /// The network distance to the host.
     pub(in crate::remote) distance: Distance,
-    /// The jump host that it leads through, kept open.
+    /// The connection to the jump host, if any, which must stay open.
     pub(super) _via: Option<Box<Connection>>,
 }
 
 impl Connection {
-    /// Runs a command line in the login shell on a channel of its own, on a terminal if so. Does not
-    /// wait for it to start.
+    /// Runs a command line in the login shell on a new channel, on a terminal if `terminal` is set.
+    /// Does not wait for the command to start.
     pub(in crate::remote) async fn run(
         &self,
         command: &str,
@@ -84,8 +84,8 @@ impl Connection {
     }
 }
 
-/// Sorts a channel's messages until it ends. Messages must be taken off all the time: a queue that
-/// is full stops the whole connection.
+/// Dispatches a channel's messages until it closes. Messages must be consumed continuously, because
+/// a full queue stalls the whole connection.
 async fn carry(
     mut from_host: ChannelReadHalf,
     output: mpsc::Sender<io::Result<Bytes>>,
@@ -98,7 +98,7 @@ async fn carry(
                 if let Some(sender) = &output
                     && sender.send(Ok(data)).await.is_err()
                 {
-                    // Nobody reads any more.
+                    // The reader was dropped.
                     output = None;
                 }
             }
@@ -111,7 +111,7 @@ async fn carry(
             }
             ChannelMsg::ExitSignal { signal_name, .. } => {
                 said.send_modify(|said| {
-                    said.add(format!("\nended by signal {signal_name:?}").as_bytes());
+                    said.add(format!("\nterminated by signal {signal_name:?}").as_bytes());
                     said.status = Some(128);
                 });
             }

@@ -1,4 +1,5 @@
-//! The handshake: SSH with strong algorithms only, the host's key, the login.
+//! The SSH handshake: algorithm negotiation (strong algorithms only), host key verification and
+//! login.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,16 +19,17 @@ use crate::remote::RemoteError;
 use crate::remote::hostkey::{Accepted, HostKeys};
 use crate::remote::target::{ConnectOptions, Progress, ProgressFn, SSH_PORT, SshTarget};
 
-/// After this long without a word from the server it is asked for one…
+/// The idle time after which a keep-alive is sent to the server.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// …and after so many questions without an answer it is lost.
+/// The number of unanswered keep-alives after which the connection counts as lost.
 const KEEPALIVE_MAX: usize = 3;
 
-/// For the whole login; a person may have to touch a key. OpenSSH's `LoginGraceTime`.
+/// The timeout for the whole login, during which the user may have to touch a security key. It
+/// matches OpenSSH's `LoginGraceTime`.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Why the SSH library gave up: its own reasons, or ours.
+/// A handshake error, from either the SSH library or our own checks.
 #[derive(Debug)]
 pub(super) enum ClientError {
     Ssh(russh::Error),
@@ -40,19 +42,19 @@ impl From<russh::Error> for ClientError {
     }
 }
 
-/// What is decided while the handshake runs.
+/// The handler that makes decisions during the handshake.
 pub(super) struct Client {
     key: KeyOf,
     accepted: Option<tokio::sync::oneshot::Sender<Accepted>>,
 }
 
-/// Whose key it must be.
+/// The identity against which the host key is verified.
 #[derive(Clone)]
 struct KeyOf {
     host_keys: HostKeys,
-    /// The name under which it is known…
+    /// The name under which the key is recorded.
     name: String,
-    /// …and the port.
+    /// The port under which the key is recorded.
     port: u16,
 }
 
@@ -60,13 +62,13 @@ impl KeyOf {
     fn new(target: &SshTarget, options: &ConnectOptions) -> Self {
         let host_keys = target.host_keys.as_ref().unwrap_or(&options.host_keys).clone();
         match &target.host_key_alias {
-            // An alias stands for the port too.
+            // An alias replaces the port too.
             Some(alias) => Self { host_keys, name: alias.clone(), port: SSH_PORT },
             None => Self { host_keys, name: target.address.clone(), port: target.port },
         }
     }
 
-    /// Asks `question` on a thread that may wait for files.
+    /// Runs `question` on a thread that may block on file I/O.
     async fn ask<T: Send + 'static>(
         &self,
         question: impl FnOnce(&Self) -> Result<T, RemoteError> + Send + 'static,
@@ -95,7 +97,7 @@ impl Handler for Client {
         };
         let accepted = self.key.ask(check).await.map_err(ClientError::Ours)?;
         if let Some(sender) = self.accepted.take() {
-            // Who does not listen any more has given up.
+            // A dropped receiver means that the caller has given up.
             let _ = sender.send(accepted);
         }
         Ok(true)
@@ -107,7 +109,7 @@ impl Handler for Client {
         names: &Names,
         _session: &mut Session,
     ) -> Result<(), Self::Error> {
-        // Without strict key exchange, messages can be cut out unseen with this cipher
+        // Without strict key exchange, this cipher lets an attacker remove messages undetected
         // (CVE-2023-48795, "Terrapin").
         if names.cipher == cipher::CHACHA20_POLY1305 && !names.strict_kex() {
             return Err(ClientError::Ours(RemoteError::Unreachable {
@@ -148,7 +150,7 @@ pub(super) async fn login(
             });
         }
         Err(_) => {
-            let reason = format!("no SSH handshake in {} s", limit.as_secs_f32());
+            let reason = format!("no SSH handshake within {} s", limit.as_secs_f32());
             return Err(unreachable(target, &reason, None));
         }
     };
@@ -160,7 +162,7 @@ pub(super) async fn login(
     let logged_in = auth::login(&mut handle, target, &options.keys);
     timeout(LOGIN_TIMEOUT, logged_in).await.map_err(|_| RemoteError::Authentication {
         message: format!(
-            "{}@{}: no login in {} s",
+            "{}@{}: login timed out after {} s",
             target.user,
             target.address,
             LOGIN_TIMEOUT.as_secs()
@@ -189,34 +191,37 @@ async fn config(key: &KeyOf) -> Result<Config, RemoteError> {
     })
 }
 
-/// The server said something else than SSH's first line, and hung up.
+/// Builds the error for a server that sent something other than the SSH version line and
+/// disconnected.
 fn turned_away(target: &SshTarget, words: &str) -> RemoteError {
     let hint = if words.contains("Not allowed at this time") {
         Some(
-            "after failed logins OpenSSH turns an address away for a while: wait a minute, or set \
-             PerSourcePenaltyExemptList in the host's sshd_config",
+            "OpenSSH temporarily blocks an address after failed logins: wait a minute, or \
+                 set PerSourcePenaltyExemptList in the host's sshd_config",
         )
     } else if words.contains("MaxStartups") {
-        Some("too many log in at once: try again, or raise MaxStartups in the host's sshd_config")
+        Some("too many concurrent logins: try again, or raise MaxStartups in the host's \
+             sshd_config")
     } else {
         None
     };
-    unreachable(target, &format!("the server says `{words}` and hangs up"), hint)
+    unreachable(target, &format!("the server sent `{words}` and closed the connection"), hint)
 }
 
 fn handshake_failed(target: &SshTarget, error: &russh::Error) -> RemoteError {
     match error {
         russh::Error::NoCommonAlgo { kind, theirs, .. } => {
-            // What a server says goes to a terminal: only what names of algorithms are made of.
+            // This text reaches the user's terminal, so keep only the characters that are valid in
+            // algorithm names.
             let theirs: Vec<String> = theirs
                 .iter()
                 .map(|name| name.chars().filter(char::is_ascii_graphic).take(64).collect())
                 .collect();
             let reason = format!(
-                "no {kind:?} algorithm in common that is safe; the server has {}",
+                "no secure {kind:?} algorithm in common; the server offers {}",
                 theirs.join(", ")
             );
-            let hint = "update the host's SSH server: SHA-1 signatures and CBC are not used";
+            let hint = "update the host's SSH server: SHA-1 signatures and CBC are not supported";
             unreachable(target, &reason, Some(hint))
         }
         _ => unreachable(target, &format!("the SSH handshake failed: {error}"), None),

@@ -1,4 +1,4 @@
-//! The way to a host's SSH server: TCP, or a channel of the jump host before it.
+//! Opens the transport to a host's SSH server: a TCP connection, or a channel through a jump host.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,31 +12,31 @@ use crate::remote::RemoteError;
 use crate::remote::shell::Distance;
 use crate::remote::target::{ConnectOptions, Family, ProgressFn, SshTarget};
 
-/// A stream of bytes in both directions.
+/// A bidirectional byte stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// A host that accepts a connection within this time is in the same LAN.
+/// A host that accepts a connection within this time is assumed to be on the same LAN.
 const LAN_TIME: Duration = Duration::from_millis(3);
 
-/// An open way.
+/// An open transport to an SSH server.
 pub(super) struct Way {
     pub(super) stream: Box<dyn Stream>,
-    /// Where it leads to.
+    /// The address of the remote end.
     pub(super) peer: String,
-    /// How far the host is.
+    /// The network distance to the host.
     pub(super) distance: Distance,
-    /// The jump host that it leads through.
+    /// The connection to the jump host, if any.
     pub(super) via: Option<Connection>,
 }
 
-/// How long a connection may take.
+/// Returns the connection timeout for `target`.
 pub(super) fn limit(target: &SshTarget, options: &ConnectOptions) -> Duration {
     target.connect_timeout.unwrap_or(options.connect_timeout)
 }
 
-/// Opens the way to `target`.
+/// Opens a transport to `target`.
 pub(super) async fn dial(
     target: &SshTarget,
     options: &ConnectOptions,
@@ -59,12 +59,12 @@ pub(super) async fn dial(
         unreachable(target, &hop, Some("can the jump host reach it, and does it allow forwarding?"))
     };
     let port = u32::from(target.port);
-    // The last two are who asks: nobody, as from `ssh -W`.
+    // The last two arguments give the originator, for which we send a placeholder, like `ssh -W`.
     let open = via.handle.channel_open_direct_tcpip(&target.address, port, "127.0.0.1", 0);
     let channel = match timeout(limit, open).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Err(through(&error.to_string())),
-        Err(_) => return Err(through(&format!("no answer in {} s", limit.as_secs_f32()))),
+        Err(_) => return Err(through(&format!("no response within {} s", limit.as_secs_f32()))),
     };
     Ok(Way {
         stream: Box::new(channel.into_stream()),
@@ -74,27 +74,28 @@ pub(super) async fn dial(
     })
 }
 
-/// The first of the host's addresses that accepts.
+/// Connects to the first of the host's addresses that accepts the connection.
 async fn tcp(target: &SshTarget, limit: Duration) -> Result<(TcpStream, SocketAddr), RemoteError> {
     let look_up = tokio::net::lookup_host((target.address.as_str(), target.port));
     let addresses: Vec<SocketAddr> = match timeout(limit, look_up).await {
         Ok(Ok(addresses)) => addresses.filter(|address| fits(*address, target.family)).collect(),
         Ok(Err(error)) => {
-            let reason = format!("its name has no address: {error}");
+            let reason = format!("cannot resolve the host name: {error}");
             return Err(unreachable(target, &reason, Some("check ansible_host")));
         }
-        Err(_) => return Err(unreachable(target, "its name is not resolved in time", None)),
+        Err(_) => return Err(unreachable(target, "resolving the host name timed out", None)),
     };
-    let mut reason = "its name has no address".to_owned();
+    let mut reason = "the host name resolves to no address".to_owned();
     for address in addresses {
         match timeout(limit, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
-                // Latency is the cost of a frame protocol; without it a round trip still works.
+                // Disabling Nagle's algorithm only lowers the latency of the frame protocol, so a
+                // failure is harmless.
                 let _ = stream.set_nodelay(true);
                 return Ok((stream, address));
             }
             Ok(Err(error)) => reason = error.to_string(),
-            Err(_) => reason = format!("no answer in {} s", limit.as_secs_f32()),
+            Err(_) => reason = format!("no response within {} s", limit.as_secs_f32()),
         }
     }
     Err(unreachable(target, &reason, Some("is the host up, and does sshd listen there?")))
@@ -108,7 +109,7 @@ fn fits(address: SocketAddr, family: Family) -> bool {
     }
 }
 
-/// No connection to `target`.
+/// Builds the error for a failed connection to `target`.
 pub(super) fn unreachable(target: &SshTarget, reason: &str, hint: Option<&str>) -> RemoteError {
     let SshTarget { address, port, .. } = target;
     let place = if address.contains(':') {

@@ -1,5 +1,5 @@
-//! What a server says in plain words before SSH begins, as OpenSSH's does when it turns somebody away. The SSH
-//! library passes over it.
+//! Captures the plain text that a server sends before the SSH protocol starts, as OpenSSH does when
+//! it rejects a client. The SSH library skips that text.
 
 use std::io;
 use std::pin::Pin;
@@ -9,26 +9,26 @@ use std::task::{Context, Poll};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// More is not kept.
+/// The maximum number of bytes to capture.
 const BYTES_MAX: usize = 256;
 
-/// The first words of a server.
+/// The first bytes that a server sent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Greeting(Arc<Mutex<Vec<u8>>>);
 
 impl Greeting {
-    /// What it said in place of SSH's first line.
+    /// Returns the line that the server sent instead of the SSH version line, if any.
     pub(super) fn words(&self) -> Option<String> {
         let heard = self.0.lock();
         let text = String::from_utf8_lossy(&heard);
         let line = text.lines().next().filter(|line| !line.starts_with("SSH-"))?;
-        // It goes to a terminal.
+        // Strip control characters, because this text reaches the user's terminal.
         let line: String = line.chars().filter(|c| !c.is_control()).collect();
         (!line.trim().is_empty()).then(|| line.trim().to_owned())
     }
 }
 
-/// A stream whose beginning is heard.
+/// A stream wrapper that records the first bytes read.
 pub(super) struct Heard<S> {
     pub(super) stream: S,
     pub(super) greeting: Greeting,

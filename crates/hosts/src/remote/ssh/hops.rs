@@ -1,4 +1,5 @@
-//! Jump hosts: each is logged into once for all hosts behind it, its key checked under its own name.
+//! Manages jump hosts. Each one is logged into once for all hosts behind it, and its key is
+//! verified under its own name.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +16,7 @@ use crate::remote::target::{ConnectOptions, Progress, ProgressFn, SshTarget};
 /// The jump hosts of a run.
 #[derive(Default)]
 pub struct Hops {
-    /// By everything that is known of the way to them.
+    /// Keyed by the jump host's complete connection settings.
     open: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Hop>>>>,
 }
 
@@ -34,8 +35,8 @@ impl fmt::Debug for Hops {
 }
 
 impl Hops {
-    /// A connection to `hop`, the open one if there is one. Who waits for another's attempt shares
-    /// what comes of it.
+    /// Returns a connection to `hop`, reusing an open one. A caller that waits for another caller's
+    /// attempt shares its result.
     pub(super) async fn connection(
         &self,
         hop: &SshTarget,
@@ -55,7 +56,7 @@ impl Hops {
         let name = format!("jump host {}", hop.address);
         let told = |said: Progress| match said {
             Progress::Learned { fingerprint } => progress(Progress::Warning(format!(
-                "{name}: its host key is now known: {fingerprint}"
+                "{name}: recorded its host key: {fingerprint}"
             ))),
             Progress::Warning(said) => progress(Progress::Warning(format!("{name}: {said}"))),
             _ => {}

@@ -1,5 +1,4 @@
-//! The private keys of the person who runs this: each file is read, and its passphrase asked for,
-//! once for all hosts.
+//! The user's private keys. Each file is read, and its passphrase requested, once for all hosts.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,10 +17,11 @@ use crate::secret::Secret;
 /// ones here.
 const USUAL_NAMES: [&str; 5] = ["id_ed25519", "id_ed25519_sk", "id_ecdsa", "id_ecdsa_sk", "id_rsa"];
 
-/// How often a passphrase may be wrong, as with ssh's `NumberOfPasswordPrompts`.
+/// The number of passphrase attempts, as with OpenSSH's `NumberOfPasswordPrompts`.
 const PASSPHRASES_MAX: usize = 3;
 
-/// Asked for the passphrase of a key file; `None` when there is nobody to ask. May block.
+/// A callback that prompts for a key file's passphrase, and returns `None` if it cannot prompt. It
+/// may block.
 pub type AskPassphrase = dyn Fn(&Path) -> Option<Secret> + Send + Sync;
 
 /// Private keys by file.
@@ -29,7 +29,7 @@ pub struct KeyRing {
     directory: PathBuf,
     agent: Option<PathBuf>,
     ask: Option<Arc<AskPassphrase>>,
-    // Held while a person is asked, so that twenty hosts ask once.
+    // The lock is held while the user is prompted, so that many hosts cause only one prompt.
     keys: Mutex<HashMap<PathBuf, Result<Arc<PrivateKey>, String>>>,
 }
 
@@ -40,36 +40,36 @@ impl fmt::Debug for KeyRing {
 }
 
 impl KeyRing {
-    /// Keys with the usual names are looked for in `directory`. No agent is asked, encrypted keys
-    /// cannot be used.
+    /// Creates a key ring that looks for the default key files in `directory`. It uses no agent and
+    /// cannot decrypt keys.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory, agent: None, ask: None, keys: Mutex::default() }
     }
 
-    /// The agent that listens on this socket is asked first.
+    /// Sets the socket of the agent, which is tried first.
     pub fn with_agent(mut self, socket: Option<PathBuf>) -> Self {
         self.agent = socket;
         self
     }
 
-    /// Encrypted keys are opened with what `ask` gives.
+    /// Sets the callback that provides passphrases for encrypted keys.
     pub fn with_passphrases(mut self, ask: Arc<AskPassphrase>) -> Self {
         self.ask = Some(ask);
         self
     }
 
-    /// The agent's socket.
+    /// Returns the agent's socket.
     pub(super) fn agent(&self) -> Option<&Path> {
         self.agent.as_deref()
     }
 
-    /// Files of the usual names that are there, or whose public halves are.
+    /// Returns the default key files for which the private or public key exists.
     pub(super) fn usual(&self) -> Vec<PathBuf> {
         let paths = USUAL_NAMES.iter().map(|name| self.directory.join(name));
         paths.filter(|path| path.exists() || with_suffix(path, ".pub").exists()).collect()
     }
 
-    /// The key in a file, or why it cannot be used.
+    /// Loads the key in a file, or returns why it cannot be used.
     pub(super) async fn load(&self, path: &Path) -> Result<Arc<PrivateKey>, String> {
         let mut keys = self.keys.lock().await;
         if let Some(known) = keys.get(path) {
@@ -89,7 +89,8 @@ fn read(path: &Path, ask: Option<&AskPassphrase>) -> Result<PrivateKey, String> 
     if facts.mode() & 0o077 != 0 {
         let mode = facts.mode() & 0o7777;
         return Err(failed(&format!(
-            "others may read it (mode {mode:04o}), so it is not used; chmod 600 it"
+            "refusing to use the key because others can read it (mode {mode:04o}); run \
+                 chmod 600 on it"
         )));
     }
     let text = std::fs::read_to_string(path).map(Zeroizing::new).map_err(|error| failed(&error))?;
@@ -97,11 +98,11 @@ fn read(path: &Path, ask: Option<&AskPassphrase>) -> Result<PrivateKey, String> 
         Ok(key)
             if matches!(key.algorithm(), Algorithm::SkEd25519 | Algorithm::SkEcdsaSha2NistP256) =>
         {
-            Err(failed(&"it is in a piece of hardware: add it to ssh-agent"))
+            Err(failed(&"the key is hardware-backed; add it to ssh-agent"))
         }
         Ok(key) => Ok(key),
         Err(russh::keys::Error::KeyIsEncrypted) => {
-            let mut why = "it is encrypted and there is no passphrase; add it to ssh-agent";
+            let mut why = "the key is encrypted and no passphrase is available; add it to ssh-agent";
             for _ in 0..PASSPHRASES_MAX {
                 let Some(passphrase) = ask.and_then(|ask| ask(path)) else { break };
                 match decode_secret_key(&text, Some(passphrase.expose())) {

@@ -1,4 +1,4 @@
-//! Over SSH: connect, check the host's key, and log in.
+//! The SSH transport: connects, verifies the host key and logs in.
 
 mod algorithms;
 mod auth;
@@ -18,7 +18,7 @@ use super::session::FrameSession;
 use super::shell::{Shell, enter};
 use super::target::{ConnectOptions, ProgressFn, SshTarget};
 
-/// From a login to a greeted executor.
+/// Logs in, starts the executor and performs the handshake.
 pub(super) async fn connect(
     name: &str,
     target: &SshTarget,
@@ -26,7 +26,7 @@ pub(super) async fn connect(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<FrameSession, RemoteError> {
-    // The binary is hashed while the network is waited for.
+    // Hash the binary while waiting for the network.
     let (connection, _) =
         tokio::join!(client::login(target, options, progress), options.executor.sha256());
     enter(name, &Shell::Ssh(connection?), way, options, progress).await

@@ -1,63 +1,63 @@
-//! Which keys and certificates are offered to a server, and in which order: OpenSSH's (`pubkey_prepare`), but
-//! that keys a person names come before the agent's others, which would use up the tries that a server counts.
-//! Pure.
+//! Determines which keys and certificates are offered to a server, and in which order. The order is
+//! OpenSSH's (`pubkey_prepare`), except that explicitly configured keys come before the agent's
+//! other keys, which could use up the server's attempt limit. Performs no I/O.
 
 use std::path::PathBuf;
 
 use russh::keys::agent::AgentIdentity;
 use russh::keys::{Certificate, PublicKey};
 
-/// A key file, as far as it can be known without opening it.
+/// The information available about a key file without decrypting it.
 #[derive(Clone, Debug)]
 pub(super) struct KeyFile {
     pub(super) path: PathBuf,
-    /// `None` when only its passphrase shows it.
+    /// The public key, or `None` if reading it requires the passphrase.
     pub(super) key: Option<PublicKey>,
-    /// `KEY-cert.pub` beside it.
+    /// The certificate in the adjacent `KEY-cert.pub` file.
     pub(super) certificate: Option<Certificate>,
 }
 
-/// All that there is to log in with.
+/// All credentials available for logging in.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     /// `CertificateFile`.
     pub(super) certificates: Vec<(PathBuf, Certificate)>,
-    /// `IdentityFile`, or the usual ones.
+    /// `IdentityFile`, or the default key files.
     pub(super) files: Vec<KeyFile>,
-    /// A person named the files.
+    /// Whether the user configured the key files explicitly.
     pub(super) is_named: bool,
     /// `IdentitiesOnly`.
     pub(super) only_named: bool,
-    /// What the agent has, in its order.
+    /// The agent's identities, in the agent's order.
     pub(super) agent: Vec<AgentIdentity>,
 }
 
-/// What a server is shown.
+/// The public credential that is presented to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shown {
     Key(PublicKey),
     Certificate(Box<Certificate>),
-    /// The key of a file that must be opened first.
+    /// The key of an encrypted file that must be decrypted first.
     Closed,
 }
 
-/// Who has the private half.
+/// The location of a private key.
 #[derive(Clone, Debug)]
 pub(super) enum Holder {
     Agent(Box<AgentIdentity>),
     File(PathBuf),
 }
 
-/// One try.
+/// One authentication attempt.
 #[derive(Clone, Debug)]
 pub(super) struct Offer {
     pub(super) shown: Shown,
     pub(super) holder: Holder,
-    /// For the message when all fails.
+    /// A description for the error message.
     pub(super) name: String,
 }
 
-/// What is offered, in this order.
+/// Returns the credentials to offer, in order.
 pub(super) fn order(known: &Known) -> Vec<Offer> {
     let mut offers = Vec::new();
     for (path, certificate) in &known.certificates {
@@ -83,7 +83,7 @@ pub(super) fn order(known: &Known) -> Vec<Offer> {
 }
 
 impl Known {
-    /// A certificate, when somebody has its private key.
+    /// Returns an offer for a certificate if its private key is available.
     fn certified(&self, certificate: &Certificate, name: String) -> Option<Offer> {
         let of = |key: &PublicKey| key.key_data() == certificate.public_key();
         let agent = self.agent.iter().find(|identity| of(&identity.public_key()));
@@ -102,7 +102,8 @@ impl Known {
         self.files.iter().any(has)
     }
 
-    /// A file's key, then the certificate beside it, which counts only when none is named.
+    /// Returns offers for a file's key and then for its adjacent certificate, which is used only if
+    /// no certificate is configured.
     fn of_file(&self, file: &KeyFile) -> impl Iterator<Item = Offer> {
         let shown = file.key.clone().map_or(Shown::Closed, Shown::Key);
         let name = format!("key {}", file.path.display());
@@ -156,7 +157,7 @@ mod tests {
         }
     }
 
-    /// The offers, with keys by their names.
+    /// Returns the names of the offers, using the labels in `keys` for agent keys.
     fn names(known: &Known, keys: &[(&str, &PrivateKey)]) -> Vec<String> {
         let named = |offer: Offer| {
             let known = keys.iter().find(|(_, key)| {
@@ -175,7 +176,7 @@ mod tests {
         let keys = [("own", &own), ("other", &other), ("third", &third)];
         let agent = [&other, &third, &own].map(|key| key.public_key().clone().into()).to_vec();
         let usual = Known { files: vec![file("id", Some(&own))], agent, ..Known::default() };
-        // The key of the usual file is not offered after six others.
+        // The default file's key is offered first, not after six others.
         assert_eq!(names(&usual, &keys), ["agent own", "agent other", "agent third"]);
         let only = Known { only_named: true, ..usual.clone() };
         assert_eq!(names(&only, &keys), ["agent own"]);

@@ -1,4 +1,4 @@
-//! What is known of a key file without opening it: its public half, and the certificate beside it.
+//! Reads a key file's public key and adjacent certificate without decrypting it.
 
 use std::path::{Path, PathBuf};
 
@@ -8,20 +8,20 @@ use zeroize::Zeroizing;
 
 use super::offers::KeyFile;
 
-/// Looks at a key file, or at the public half that a person names when an agent has the other.
+/// Inspects a key file. The path may also name a public key whose private key is in an agent.
 pub(super) fn look(path: PathBuf) -> KeyFile {
     let certificate = certificate(&with_suffix(&path, "-cert.pub"));
     KeyFile { key: half(&path), certificate, path }
 }
 
-/// A user's certificate.
+/// Reads a user certificate.
 pub(super) fn certificate(path: &Path) -> Option<Certificate> {
     let certificate = Certificate::from_openssh(read(path)?.trim()).ok()?;
     (certificate.cert_type() == CertType::User).then_some(certificate)
 }
 
-/// A private key of OpenSSH's own format shows its public half, encrypted or not; of the others only those that
-/// are not encrypted do, and the file `.pub` beside it must say.
+/// Returns the public key for `path`. A private key in OpenSSH format reveals it even if encrypted.
+/// Other formats do so only if unencrypted, and otherwise the adjacent `.pub` file is used.
 fn half(path: &Path) -> Option<PublicKey> {
     let public = |text: &str| PublicKey::from_openssh(text.trim()).ok();
     let own = read(path).and_then(|text| {

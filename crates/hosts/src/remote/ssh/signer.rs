@@ -1,4 +1,5 @@
-//! The private half of a key that a server accepts: in the agent, or in a file, which is opened only then.
+//! Signs with the private key that a server has accepted, using the agent or a file. A file is
+//! decrypted only at this point.
 
 use std::path::Path;
 
@@ -13,13 +14,13 @@ use tokio::net::UnixStream;
 
 use super::keys::KeyRing;
 
-/// Who signs.
+/// The source of a signature.
 pub(super) enum Signer<'a> {
     Agent(&'a mut AgentClient<UnixStream>, &'a AgentIdentity),
     File(&'a KeyRing, &'a Path),
 }
 
-/// Why nobody signed.
+/// The reason that signing failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct SignError(String);
@@ -40,15 +41,15 @@ impl russh::Signer for Signer<'_> {
         data: Vec<u8>,
     ) -> Result<Vec<u8>, SignError> {
         match self {
-            // It may have only the key of a certificate that is shown.
+            // The agent may hold only the plain key of the presented certificate.
             Self::Agent(agent, identity) => {
                 let signed = agent.sign_request(identity, hash, data).await;
-                signed.map_err(|error| SignError(format!("the agent does not sign: {error}")))
+                signed.map_err(|error| SignError(format!("the agent failed to sign: {error}")))
             }
             Self::File(keys, path) => {
                 let key = keys.load(path).await.map_err(SignError)?;
                 if key.public_key().key_data() != shown.public_key().key_data() {
-                    let why = format!("{}: the public key beside it is another's", path.display());
+                    let why = format!("{}: the public key next to it belongs to a different key", path.display());
                     return Err(SignError(why));
                 }
                 sign(&key, hash, data)
@@ -58,7 +59,7 @@ impl russh::Signer for Signer<'_> {
     }
 }
 
-/// `data` with its signature after it.
+/// Returns `data` with its signature appended.
 fn sign(
     key: &PrivateKey,
     hash: Option<HashAlg>,

@@ -1,11 +1,11 @@
-//! Hosts in memory for tests: a small file system, services and a cluster, which obey the
-//! executor's instructions. The control machine can be made to die after any number of changes.
+//! In-memory hosts for tests, with a small file system, services and a cluster that respond to the
+//! executor's instructions. The control node can be made to crash after any number of changes.
 
 #![allow(
     clippy::unnecessary_wraps,
     clippy::format_push_string,
     clippy::redundant_closure_for_method_calls,
-    reason = "a fake for tests, where plain is better than fast"
+    reason = "in a test fake, simplicity matters more than speed"
 )]
 
 mod node;
@@ -30,49 +30,50 @@ use crate::remote::{RemoteError, Session};
 
 pub(super) use node::Disk;
 
-/// All hosts and the clusters that their nodes make.
+/// All fake hosts and the clusters that their nodes form.
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {
     pub(super) hosts: BTreeMap<String, Host>,
-    /// Members by cluster: number and node's name.
+    /// The members of each cluster, mapping member ID to node name.
     pub(super) clusters: BTreeMap<String, BTreeMap<String, String>>,
-    /// How often a cluster was founded.
+    /// The number of clusters that were created.
     pub(super) founded: u32,
     pub(super) next_id: u32,
-    /// Changes until the control machine dies.
+    /// The number of changes until the control node crashes.
     pub(super) changes_left: Option<u32>,
-    /// Changes until the link of the session that makes them is cut, before it answers.
+    /// The number of changes until the session that applies them is disconnected, before it
+    /// responds.
     pub(super) cut_after: Option<u32>,
-    /// Every change is made and no answer arrives.
+    /// Whether every change is applied but its response is lost.
     pub(super) cut_always: bool,
-    /// A node that runs without data, and joins with the next change anywhere.
+    /// A node that is running without data, and joins on the next change to any host.
     pub(super) joining: Option<String>,
-    /// Changes so far, locks not counted.
+    /// The number of changes so far, excluding locks.
     pub(super) changes: u32,
-    /// Most servers of a cluster that were down at the same time after it had a quorum.
+    /// Whether stopping a server ever made a cluster lose its quorum.
     pub(super) quorum_lost: bool,
-    /// Everything that was run, with its host.
+    /// Every command that was run, with its host.
     pub(super) ran: Vec<(String, Vec<String>)>,
-    /// Exit status and output of commands, by their first word.
+    /// The exit status and output of commands, keyed by program name.
     pub(super) commands: BTreeMap<String, (i32, String)>,
 }
 
-/// One host.
+/// A fake host.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
     pub(super) address: String,
     pub(super) role: Option<Role>,
-    /// What a real host says of its system; without it, it is a lab host.
+    /// The system facts of a real host. If `None`, this is a lab host.
     pub(super) system: Option<Facts>,
     pub(super) unreachable: bool,
-    /// Nobody becomes another user there.
+    /// Whether privilege escalation fails on this host.
     pub(super) refuses: bool,
-    /// Who is logged in may change nothing: it is root's.
+    /// Whether only root, and not the login user, can make changes.
     pub(super) is_roots: bool,
     pub(super) files: BTreeMap<String, File>,
     pub(super) running: bool,
     pub(super) enabled: bool,
-    /// Hash of binary, unit and configuration that the node was started with.
+    /// A fingerprint of the binary, unit and configuration with which the node was started.
     pub(super) started_with: Option<String>,
     pub(super) disk: Option<Disk>,
     pub(super) lock: Option<String>,
@@ -132,13 +133,13 @@ impl World {
         Layout::new(crate::cluster::layout::Distribution::Embedded, role, Some(&root(name)))
     }
 
-    /// What must be the same however the world came to be so.
+    /// Returns the state that must be identical regardless of how it was reached.
     pub(super) fn end_state(&self) -> String {
         let mut text = String::new();
         for (name, host) in &self.hosts {
             writeln!(text, "{name} running={} enabled={}", host.running, host.enabled).unwrap();
             for (path, file) in &host.files {
-                // A mark of a handler is gone at the end; its directory does not matter.
+                // Handler markers are removed by the end, and their directory does not matter.
                 if path.contains("/k3sup-rs") && file.content.is_none() {
                     continue;
                 }
@@ -322,7 +323,7 @@ impl World {
 
     fn run(&mut self, name: &str, argv: &[String]) -> Output {
         self.ran.push((name.to_owned(), argv.to_vec()));
-        // `mv` of a removed member's data.
+        // Simulate moving a removed member's data away with `mv`.
         if argv[0] == "mv" {
             self.host(name).disk = None;
             let below = argv[1].clone();
@@ -373,7 +374,7 @@ fn facts(name: &str, host: &Host) -> Facts {
 fn path_facts(host: &Host, path: &str, hash: bool) -> Option<PathFacts> {
     let file = host.files.get(path)?;
     let sha256 = file.content.as_ref().filter(|_| hash).map(|content| {
-        // A copy is known by the hash of what it is a copy of.
+        // A copy reports the hash of its source.
         match content.strip_prefix(b"binary ") {
             Some(sha256) => String::from_utf8_lossy(sha256).into_owned(),
             None => hex::encode(Sha256::digest(content)),
@@ -390,7 +391,7 @@ fn path_facts(host: &Host, path: &str, hash: bool) -> Option<PathFacts> {
     })
 }
 
-/// Connects to the hosts of a world.
+/// Connects to the fake hosts.
 #[derive(Clone)]
 pub(super) struct FakeConnector(pub(super) Arc<Mutex<World>>);
 

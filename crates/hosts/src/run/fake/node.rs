@@ -1,4 +1,4 @@
-//! The nodes of the fake hosts: found, join, ready, as the real ones do it.
+//! The nodes of the fake hosts, which create and join clusters and become ready like real ones.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::protocol::{
     DiskSpeed, HostError, HostErrorKind, Measure, Measured, Opened, Reached, Vitals,
 };
 
-/// What a node has in its data directory.
+/// The content of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::run) enum Disk {
     Member { cluster: String, id: String },
@@ -33,12 +33,12 @@ impl Disk {
     }
 }
 
-/// A CA's hash, as long as real ones.
+/// Returns a fake CA hash of realistic length.
 fn ca_hash(cluster: &str) -> String {
     hex::encode(Sha256::digest(cluster.as_bytes()))
 }
 
-/// Everything is as fast and as open as it can be.
+/// Returns ideal measurements: everything is fast and every port is open.
 pub(super) fn measured(what: &Measure) -> Measured {
     match what {
         Measure::Vitals => Measured::Vitals(Vitals::default()),
@@ -61,7 +61,7 @@ fn refuse(message: impl Into<String>) -> HostError {
 }
 
 impl World {
-    /// The member on the disk of `name`, if it is one.
+    /// Returns the cluster and member IDs on the disk of `name`, if it is a current member.
     fn member(&self, name: &str) -> Option<(&str, &str)> {
         match self.hosts[name].disk.as_ref()? {
             Disk::Member { cluster, id } if self.clusters.get(cluster)?.contains_key(id) => {
@@ -137,13 +137,13 @@ impl World {
         let before = cluster.as_ref().is_some_and(|cluster| self.has_quorum(cluster));
         self.host(name).running = false;
         if let Some(cluster) = cluster {
-            // One or two voters cannot be restarted without it.
+            // With one or two voters, a restart always loses the quorum.
             let few = self.clusters[&cluster].len() <= 2;
             self.quorum_lost |= before && !few && !self.has_quorum(&cluster);
         }
     }
 
-    /// What the node would read when it starts.
+    /// Returns the files that the node would read at startup.
     pub(in crate::run) fn configured(&self, name: &str) -> String {
         let layout = self.layout(name);
         let unit = format!("{}/{}.service", layout.unit_dir, layout.service);
@@ -213,7 +213,7 @@ impl World {
         Ok(())
     }
 
-    /// The node becomes a member of the only cluster, or writes down that it is one.
+    /// Adds the node to the only cluster, or records its existing membership on disk.
     pub(super) fn join(&mut self, name: &str) {
         let cluster = self.clusters.keys().next().expect("a cluster").clone();
         let known = self.clusters[&cluster].iter().find(|(_, node)| *node == name);

@@ -14,7 +14,7 @@ use crate::template::Var;
 /// The first release whose kubelet refuses cgroup v1 by default.
 const FIRST_REFUSING: &str = "v1.35.0";
 
-/// Time limit of the search through a host's settings, in milliseconds.
+/// The timeout for searching a host's settings, in milliseconds.
 const SEARCH_TIMEOUT_MS: u64 = 30_000;
 
 /// The kubelet's settings as the inventory gives them.
@@ -23,10 +23,10 @@ const INVENTORY_SETTINGS: &str =
 
 impl Run<'_> {
     /// Checks every host whose K3s crosses 1.35 in this run. `applies_settings` says whether the
-    /// run also writes the inventory's settings; otherwise only those on the host count.
+    /// run also writes the inventory's settings. Otherwise only the settings on the host count.
     ///
     /// # Errors
-    /// A kubelet would not start. Nothing was changed.
+    /// Returns an error, before anything is changed, if a kubelet would not start.
     pub(in crate::run) async fn refuse_cgroup_v1(
         &mut self,
         applies_settings: bool,

@@ -1,5 +1,5 @@
-//! Releases of K3s, downloaded once to `$XDG_CACHE_HOME/k3sup-rs/k3s/VERSION` and never used before
-//! their SHA-256 was found in the release's list.
+//! Downloads K3s releases once to `$XDG_CACHE_HOME/k3sup-rs/k3s/VERSION`. A file is never used
+//! until its SHA-256 matches the release's checksum list.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -21,68 +21,69 @@ use tokio_rustls::TlsConnector;
 
 use crate::digest::Sha256;
 
-/// How long connecting, and each piece of an answer, may take.
+/// The timeout for connecting, and for each chunk of a response.
 const STEP_TIME: Duration = Duration::from_secs(60);
 
-/// How often an answer may point elsewhere.
+/// The maximum number of redirects.
 const REDIRECTS_MAX: usize = 5;
 
-/// Largest list of checksums, in bytes.
+/// The maximum size of a checksum list, in bytes.
 const SUMS_BYTES_MAX: usize = 1024 * 1024;
 
-/// Why something could not be downloaded.
+/// A download error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DownloadError {
-    /// There is no way to know whom to trust, or no place to keep it.
+    /// There are no trusted certificates, or there is no cache directory.
     #[error("{0}")]
     Setup(String),
-    /// No answer.
+    /// The request failed.
     #[error("{url}: {reason}")]
     Http {
-        /// What was asked for.
+        /// The requested URL.
         url: String,
-        /// Why there is no answer, or what the answer is.
+        /// The reason that there was no response, or a description of the unexpected response.
         reason: String,
     },
-    /// It is not what the release's list says.
-    #[error("{url}: its SHA-256 is {found}, expected {expected}; it is not kept")]
+    /// The checksum does not match the release's list.
+    #[error("{url}: its SHA-256 is {found}, expected {expected}; the download was discarded")]
     Checksum {
-        /// What was downloaded.
+        /// The downloaded URL.
         url: String,
-        /// What it is.
+        /// The actual checksum.
         found: String,
-        /// What it should be.
+        /// The expected checksum.
         expected: String,
     },
-    /// It cannot be kept here.
+    /// The download cannot be stored locally.
     #[error("{path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "what `map_err` hands over")]
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
 fn failed(url: &str, reason: impl ToString) -> DownloadError {
     DownloadError::Http { url: url.to_owned(), reason: reason.to_string() }
 }
 
-/// Downloads and keeps.
+/// Downloads and caches K3s releases.
 pub(super) struct Downloads {
     tls: TlsConnector,
     cache: PathBuf,
 }
 
 impl Downloads {
-    /// Trusts whom the machine trusts (`SSL_CERT_FILE` names others).
+    /// Creates a downloader that trusts the system's root certificates, which `SSL_CERT_FILE` can
+    /// override.
     pub(super) fn new() -> Result<Self, DownloadError> {
         let found = rustls_native_certs::load_native_certs();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(found.certs);
         if roots.is_empty() {
-            let mut why = "this machine has no certificates to trust".to_owned();
+            let mut why = "the control node has no trusted root certificates".to_owned();
             for error in found.errors {
                 let _ = write!(why, "; {error}");
             }
@@ -103,21 +104,21 @@ impl Downloads {
         Ok(Self { tls: TlsConnector::from(Arc::new(config)), cache })
     }
 
-    /// The version that a channel stands for: the last part of where its address leads.
+    /// Resolves a channel to a version, which is the last path segment of its redirect target.
     pub(super) async fn channel(&self, url: &str) -> Result<String, DownloadError> {
         let answer = self.ask(url).await?;
         let location = location(&answer).ok_or_else(|| {
-            failed(url, format!("the channel leads nowhere ({})", answer.status()))
+            failed(url, format!("the channel does not redirect to a release ({})", answer.status()))
         })?;
         let version = location.rsplit('/').next().unwrap_or_default().replace("%2B", "+");
         if version.starts_with('v') && is_plain(&version) {
             return Ok(version);
         }
-        Err(failed(url, format!("the channel leads to {location}, which is no version")))
+        Err(failed(url, format!("the channel redirects to {location}, which is not a version")))
     }
 
-    /// The file of a release, from the cache or else downloaded; with `check` nothing is
-    /// downloaded and `None` means that a run would.
+    /// Returns the path of a release file, downloading it unless it is cached. With `check`,
+    /// nothing is downloaded, and `None` means that a real run would download it.
     pub(super) async fn release(
         &self,
         version: &str,
@@ -127,11 +128,11 @@ impl Downloads {
         check: bool,
     ) -> Result<Option<PathBuf>, DownloadError> {
         if !is_plain(version) {
-            return Err(DownloadError::Setup(format!("{version:?} is no version of K3s")));
+            return Err(DownloadError::Setup(format!("{version:?} is not a valid K3s version")));
         }
         let dir = self.cache.join(version);
         let path = dir.join(file);
-        // It got its name only after its checksum was found right.
+        // A file gets its final name only after its checksum has been verified.
         if path.is_file() {
             return Ok(Some(path));
         }
@@ -154,13 +155,13 @@ impl Downloads {
         Ok(Some(path))
     }
 
-    /// The SHA-256 of `file` in a list as `sha256sum` writes it.
+    /// Returns the SHA-256 of `file` from a list in `sha256sum` format.
     async fn checksum(&self, url: &str, file: &str) -> Result<String, DownloadError> {
         let body =
             http_body_util::Limited::new(self.follow(url).await?.into_body(), SUMS_BYTES_MAX);
         let collected = timeout(STEP_TIME, body.collect()).await;
         let bytes = collected
-            .map_err(|_| failed(url, "no answer in time"))?
+            .map_err(|_| failed(url, "the request timed out"))?
             .map_err(|error| failed(url, error))?
             .to_bytes();
         let text = String::from_utf8_lossy(&bytes);
@@ -168,10 +169,10 @@ impl Downloads {
             let (sum, name) = line.split_once(char::is_whitespace)?;
             (name.trim().trim_start_matches('*') == file).then(|| sum.to_owned())
         };
-        text.lines().find_map(of_file).ok_or_else(|| failed(url, format!("it has no {file}")))
+        text.lines().find_map(of_file).ok_or_else(|| failed(url, format!("the checksum list has no entry for {file}")))
     }
 
-    /// Writes what `url` has into `file` and gives its SHA-256.
+    /// Downloads `url` into `file` and returns its SHA-256.
     async fn fetch(
         &self,
         url: &str,
@@ -182,7 +183,7 @@ impl Downloads {
         let mut hasher = Sha256::default();
         loop {
             let frame = timeout(STEP_TIME, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| failed(url, "it stopped in the middle"))? else {
+            let Some(frame) = frame.map_err(|_| failed(url, "the download stalled"))? else {
                 return Ok(hex::encode(hasher.finalize()));
             };
             let frame = frame.map_err(|error| failed(url, error))?;
@@ -193,7 +194,7 @@ impl Downloads {
         }
     }
 
-    /// Asks until an answer points nowhere else.
+    /// Requests `url` and follows redirects.
     async fn follow(&self, url: &str) -> Result<Response<Incoming>, DownloadError> {
         let mut at = url.to_owned();
         for _ in 0..=REDIRECTS_MAX {
@@ -201,22 +202,22 @@ impl Downloads {
             match location(&answer) {
                 Some(next) => at = next,
                 None if answer.status() == StatusCode::OK => return Ok(answer),
-                None => return Err(failed(&at, format!("the answer is {}", answer.status()))),
+                None => return Err(failed(&at, format!("the server responded with {}", answer.status()))),
             }
         }
-        Err(failed(url, "it leads from one address to the next without end"))
+        Err(failed(url, "too many redirects"))
     }
 
     async fn ask(&self, url: &str) -> Result<Response<Incoming>, DownloadError> {
         timeout(STEP_TIME, self.exchange(url))
             .await
-            .map_err(|_| failed(url, "no answer in time"))?
+            .map_err(|_| failed(url, "the request timed out"))?
     }
 
     async fn exchange(&self, url: &str) -> Result<Response<Incoming>, DownloadError> {
         let uri: Uri = url.parse().map_err(|error| failed(url, error))?;
         let (Some("https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
-            return Err(failed(url, "only https:// addresses are used"));
+            return Err(failed(url, "only https:// URLs are supported"));
         };
         let bare = host.trim_matches(['[', ']']).to_owned();
         let stream = TcpStream::connect((bare.as_str(), uri.port_u16().unwrap_or(443))).await;
@@ -226,7 +227,7 @@ impl Downloads {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| failed(url, error))?;
-        // It ends with the body that it carries; its error shows there.
+        // The connection ends with the response body, which reports any error.
         tokio::spawn(connection);
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let request = Request::get(path)
@@ -238,7 +239,7 @@ impl Downloads {
     }
 }
 
-/// Where a redirection leads.
+/// Returns the target of a redirect.
 fn location(answer: &Response<Incoming>) -> Option<String> {
     if !answer.status().is_redirection() {
         return None;
@@ -246,7 +247,7 @@ fn location(answer: &Response<Incoming>) -> Option<String> {
     answer.headers().get(header::LOCATION)?.to_str().ok().map(str::to_owned)
 }
 
-/// Whether a version can be the name of a directory and a part of an address.
+/// Returns whether a version is safe to use as a directory name and in a URL.
 fn is_plain(version: &str) -> bool {
     !version.is_empty()
         && !version.contains("..")

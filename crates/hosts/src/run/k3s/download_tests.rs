@@ -1,4 +1,4 @@
-//! Downloads from an HTTPS server of our own on loopback.
+//! Tests of downloads against a local HTTPS server.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-/// What is at a path: a body, or where it leads.
+/// Maps each path to a body or a redirect target.
 type Site = BTreeMap<String, Result<Vec<u8>, String>>;
 
 struct Server {
@@ -97,14 +97,14 @@ fn release_of(base: &str, body: &[u8], listed: &[u8]) -> Site {
 async fn a_release_is_downloaded_once_and_only_when_its_checksum_is_right() {
     let body: Vec<u8> = (0..300_000_u32).map(|n| n.to_le_bytes()[0]).collect();
     let server = Server::new(|base| release_of(base, &body, &body)).await;
-    assert_eq!(server.release(true).await.unwrap(), None, "a check downloads nothing");
+    assert_eq!(server.release(true).await.unwrap(), None, "check mode downloads nothing");
     assert_eq!(server.asked.load(Ordering::Relaxed), 0);
     let path = server.release(false).await.unwrap().unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), body);
     assert!(path.ends_with("cache/v1.36.3+k3s1/k3s"));
     let asked = server.asked.load(Ordering::Relaxed);
     assert_eq!(server.release(false).await.unwrap(), Some(path));
-    assert_eq!(server.asked.load(Ordering::Relaxed), asked, "the second time it is there");
+    assert_eq!(server.asked.load(Ordering::Relaxed), asked, "the second call uses the cache");
 }
 
 #[tokio::test]
@@ -121,12 +121,12 @@ async fn a_channel_leads_to_a_version() {
     let server = Server::new(|base| release_of(base, b"", b"")).await;
     let of = |name: &str| format!("{}/{name}", server.base);
     assert_eq!(server.downloads.channel(&of("stable")).await.unwrap(), "v1.36.3+k3s1");
-    for (name, expected) in [("nowhere", "404"), ("evil", "no version")] {
+    for (name, expected) in [("nowhere", "404"), ("evil", "not a version")] {
         let error = server.downloads.channel(&of(name)).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
     let error = server.downloads.follow(&of("round")).await.unwrap_err().to_string();
-    assert!(error.contains("without end"), "{error}");
+    assert!(error.contains("too many redirects"), "{error}");
 }
 
 #[tokio::test]

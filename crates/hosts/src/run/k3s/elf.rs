@@ -1,6 +1,6 @@
-//! What machine a program is for, from its first bytes (elf(5)). Pure.
+//! Determines a program's target machine from its first bytes (elf(5)). Performs no I/O.
 
-/// Machines by their number in the file, with the names that `uname -m` gives them.
+/// The ELF machine numbers, with the names that `uname -m` reports for them.
 const MACHINES: [(u16, &[&str]); 5] = [
     (0x03, &["i386", "i686"]),
     (0x16, &["s390x"]),
@@ -9,11 +9,12 @@ const MACHINES: [(u16, &[&str]); 5] = [
     (0xb7, &["aarch64", "arm64"]),
 ];
 
-/// How many bytes are needed.
+/// The number of header bytes needed.
 pub(super) const HEADER_BYTES: usize = 20;
 
-/// Why a program that begins with `header` does not run on `architecture` (as `uname -m` names it);
-/// `None` when it does, or when it is no ELF file: a script runs anywhere.
+/// Returns why a program that starts with `header` cannot run on `architecture` (as `uname -m`
+/// names it). Returns `None` if it can, or if it is not an ELF file, because a script runs
+/// anywhere.
 pub(super) fn mismatch(header: &[u8], architecture: &str) -> Option<String> {
     let [0x7f, b'E', b'L', b'F', _, order, ..] = header else { return None };
     let bytes: [u8; 2] = header.get(18..20)?.try_into().ok()?;
@@ -23,9 +24,9 @@ pub(super) fn mismatch(header: &[u8], architecture: &str) -> Option<String> {
         Some(names) if names.contains(&architecture) => None,
         Some(names) => {
             let name = names.first().copied().unwrap_or_default();
-            Some(format!("it is for {name}, the host is {architecture}"))
+            Some(format!("it is built for {name}, but the host is {architecture}"))
         }
-        None => Some(format!("it is for machine {number:#x}, the host is {architecture}")),
+        None => Some(format!("it is built for machine {number:#x}, but the host is {architecture}")),
     }
 }
 
@@ -48,7 +49,7 @@ mod tests {
         assert_eq!(mismatch(&header(0x16, true), "s390x"), None);
         assert_eq!(
             mismatch(&header(0xb7, false), "x86_64").unwrap(),
-            "it is for aarch64, the host is x86_64"
+            "it is built for aarch64, but the host is x86_64"
         );
         assert!(mismatch(&header(0xf3, false), "x86_64").unwrap().contains("0xf3"));
         assert_eq!(mismatch(b"#!/usr/bin/env python3\n", "x86_64"), None);

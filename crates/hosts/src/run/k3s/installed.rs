@@ -1,4 +1,4 @@
-//! What a run's playbooks know of a K3s that somebody else installed.
+//! The playbook variables that describe a K3s installed by another tool.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use crate::cluster::k3s::installed::{Installed, Settings};
 use crate::inventory::is_secret_name;
 use crate::template::Var;
 
-/// Settings that are never compared: how a node finds and enters its cluster is decided by the run,
-/// and secrets of the cluster stay where they are.
+/// The settings that are never compared: the run decides how a node finds and joins its cluster,
+/// and cluster secrets stay where they are.
 const LEFT: [&str; 10] = [
     "agent-token",
     "cluster-init",
@@ -23,13 +23,14 @@ const LEFT: [&str; 10] = [
     "token-file",
 ];
 
-/// The datastore outside of the servers that an installation uses.
+/// Returns the external datastore endpoint that an installation uses, if any.
 pub(super) fn endpoint(installed: &Installed) -> Option<&str> {
     let endpoint = installed.setting("datastore-endpoint")?;
     (!endpoint.starts_with("sqlite")).then_some(endpoint)
 }
 
-/// The variables `k3s_kept`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`, `k3s_command` and `k3s_environment` of a host.
+/// Returns a host's `k3s_kept`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`,
+/// `k3s_command` and `k3s_environment` variables.
 pub(super) fn vars(kept: Option<&Installed>) -> BTreeMap<String, Var> {
     let Some(kept) = kept else {
         return BTreeMap::from([("k3s_kept".to_owned(), Var::Plain(false.into()))]);

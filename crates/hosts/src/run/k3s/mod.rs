@@ -1,5 +1,5 @@
-//! What a run on real K3s needs beside its playbooks: the settings of each host, checked before
-//! anything is changed, and the K3s to put on it.
+//! Prepares a run on K3s: validates each host's settings before anything is changed, and selects
+//! the K3s to install on it.
 
 mod cgroups;
 mod download;
@@ -29,8 +29,8 @@ pub use supervisor::k3s_supervisor;
 use versions::Choice;
 pub use versions::k3s_versions;
 
-/// The playbook `name` for `distribution`. K3s has its own ones, beside the others in `k3s/`; a
-/// built-in playbook that is only for the embedded node is refused.
+/// Returns the playbook `name` for `distribution`. K3s has its own playbooks in the `k3s/`
+/// subdirectory. A built-in playbook that exists only for the embedded node is rejected.
 pub(super) fn playbook(
     library: &Library,
     distribution: Distribution,
@@ -45,15 +45,15 @@ pub(super) fn playbook(
     }
     let found = library.playbook(name).map_err(bad)?;
     if found.origin == "built in" {
-        let why = format!("{name} is not there for `distribution: k3s`");
-        return Err(bad(why).hint("there are site.yml (`up`) and reset.yml (`reset`)"));
+        let why = format!("{name} is not available for `distribution: k3s`");
+        return Err(bad(why).hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
     }
     Ok(found)
 }
 
 const K3S: Distribution = Distribution::K3s;
 
-/// What the inventory says of a host's K3s.
+/// The inventory's K3s settings for a host.
 struct Host {
     name: String,
     role: Role,
@@ -62,9 +62,10 @@ struct Host {
     endpoint: String,
     architecture: String,
     said: Said,
-    /// The TLS files of the external datastore, by name; empty texts for none.
+    /// The TLS files of the external datastore, keyed by variable name. An unset file is an empty
+    /// string.
     datastore: Json,
-    /// What is known of a K3s that somebody else installed.
+    /// The variables that describe a K3s installed by another tool.
     installed: BTreeMap<String, Var>,
     /// The names in `config` that the K3s on the host is not configured with yet.
     new_settings: Vec<String>,
@@ -73,13 +74,13 @@ struct Host {
 }
 
 impl Run<'_> {
-    /// Looks at the settings of all hosts whose facts are known, and gives each the variables
-    /// `k3s_config` and `k3s_source`.
+    /// Validates the settings of all hosts whose facts are known, and sets their `k3s_config` and
+    /// `k3s_source` variables.
     ///
-    /// Settings that servers do not share are kept for who asks: [`Run::refuse_k3s_differences`].
+    /// Settings that differ between servers are recorded for [`Run::refuse_k3s_differences`].
     ///
     /// # Errors
-    /// Settings that `config` may not have; no K3s to be had.
+    /// Returns an error if `config` has forbidden settings or no K3s binary is available.
     pub(super) async fn prepare_k3s(&mut self) -> Result<(), Failure> {
         if self.fleet.distribution != Distribution::K3s {
             return Ok(());
@@ -95,7 +96,7 @@ impl Run<'_> {
         let has_endpoint = |host: &Host| host.role == Role::Server && !host.endpoint.is_empty();
         self.cluster.external = hosts.iter().any(has_endpoint) || self.has_datastore();
         let mut sources = Sources::new(self.context.options.check);
-        // Where nobody installs K3s it does not have to be there.
+        // A run that does not install K3s needs no binary.
         let choices = if self.installs {
             let choices = self.choose_k3s(&hosts, &mut sources).await?;
             self.judge_k3s(&hosts, &choices)?;
@@ -137,7 +138,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Refuses what [`Run::prepare_k3s`] found different on servers.
+    /// Fails if [`Run::prepare_k3s`] found settings that differ between servers.
     pub(super) fn refuse_k3s_differences(&self) -> Result<(), Failure> {
         match self.cluster.differences.as_slice() {
             [] => Ok(()),
@@ -145,15 +146,15 @@ impl Run<'_> {
         }
     }
 
-    /// Whether any server has an external datastore by the inventory, also when nothing is known of
-    /// it because it is away.
+    /// Returns whether the inventory gives any server an external datastore, including servers that
+    /// are offline.
     fn has_datastore(&self) -> bool {
         let no_play = PlayVars::default();
         let scope = self.scope(&no_play);
         self.hosts.iter().filter(|host| host.fleet.role == Some(Role::Server)).any(|host| {
             let vars = scope.task(host, &Map::new(), BTreeMap::new());
             let said = value(&self.context.engine, &vars, "datastore_endpoint | default('')");
-            // What cannot be told before the host answers is told when it does.
+            // A value that depends on the host's facts is evaluated once the host responds.
             said.is_ok_and(|(endpoint, _)| endpoint.as_str().is_some_and(|text| !text.is_empty()))
         })
     }
@@ -180,7 +181,8 @@ impl Run<'_> {
                 let server_role = said_role(engine, &vars);
                 let own = flags::of_server_role(&server_role).ok_or_else(|| {
                     bad(format!(
-                        "`server_role` is `all`, `etcd` or `control-plane`, found `{server_role}`"
+                        "`server_role` must be `all`, `etcd` or `control-plane`, found \
+                             `{server_role}`"
                     ))
                 })?;
                 config.extend(own.iter().map(|key| ((*key).to_owned(), Json::Bool(true))));
@@ -238,7 +240,7 @@ fn value(engine: &Engine, vars: &Vars, expression: &str) -> Result<(Json, bool),
     Ok((evaluated.value, evaluated.secret))
 }
 
-/// Settings that must be equal on all servers and are not.
+/// Returns the settings that must be equal on all servers but differ.
 fn differences(hosts: &[Host]) -> Vec<String> {
     let servers = || hosts.iter().filter(|host| host.role == Role::Server);
     let configs: Vec<(&str, &Map<String, Json>)> =
@@ -247,7 +249,7 @@ fn differences(hosts: &[Host]) -> Vec<String> {
     let mut endpoints: Vec<&str> = servers().map(|host| host.endpoint.as_str()).collect();
     endpoints.dedup();
     if endpoints.len() > 1 {
-        // Not repeated: a password may be in it.
+        // Do not print the value, because it may contain a password.
         found.push("`datastore_endpoint` must be equal on all servers".to_owned());
     }
     found
@@ -255,10 +257,10 @@ fn differences(hosts: &[Host]) -> Vec<String> {
 
 fn refused(findings: &[String]) -> Failure {
     Failure::new(ExitCode::BadInput, findings.join("\n"))
-        .hint("nothing was touched; `config` is documented in docs/k3s.md")
+        .hint("nothing was changed; `config` is documented in docs/k3s.md")
 }
 
-/// All that is wrong with the settings of single hosts, at once.
+/// Validates each host's settings and reports all problems at once.
 fn check(hosts: &[Host]) -> Result<(), Failure> {
     let mut findings: Vec<String> = Vec::new();
     for host in hosts {
@@ -273,7 +275,7 @@ fn check(hosts: &[Host]) -> Result<(), Failure> {
     if findings.is_empty() { Ok(()) } else { Err(refused(&findings)) }
 }
 
-/// What is wrong with the address of a datastore, which K3s takes as `<scheme>://<authority>`.
+/// Returns the problem with a datastore address, if any. K3s expects `<scheme>://<authority>`.
 fn endpoint_problem(endpoint: &str) -> Option<String> {
     const SCHEMES: [&str; 6] = ["postgres", "postgresql", "mysql", "http", "https", "nats"];
     if endpoint.is_empty() {
@@ -282,7 +284,8 @@ fn endpoint_problem(endpoint: &str) -> Option<String> {
     match endpoint.split_once("://") {
         Some((scheme, rest)) if SCHEMES.contains(&scheme) && !rest.is_empty() => None,
         Some(("sqlite", _)) => Some(
-            "`datastore_endpoint`: SQLite is a file of one server; leave it out for embedded etcd"
+            "`datastore_endpoint`: SQLite is local to one server; omit the setting to use \
+                 embedded etcd"
                 .to_owned(),
         ),
         _ => Some(

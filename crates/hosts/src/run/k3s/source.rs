@@ -1,5 +1,5 @@
-//! Where a host's K3s comes from: files on this machine, a release downloaded here once, or a
-//! release that the host downloads itself.
+//! Determines where a host's K3s comes from: files on the control node, a release downloaded once
+//! to the control node, or a release that the host downloads itself.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -12,23 +12,23 @@ use super::elf;
 use super::versions::Choice;
 use crate::error::{ExitCode, Failure, chain};
 
-/// Where releases are, when `k3s_artifact_url` says nothing.
+/// The default for `k3s_artifact_url`.
 const ARTIFACT_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
 
-/// Where channels are, when `k3s_channel_url` says nothing.
+/// The default for `k3s_channel_url`.
 const CHANNEL_URL: &str = "https://update.k3s.io/v1-release/channels";
 
-/// What is installed when the inventory says nothing: as K3s's own installer does.
+/// The default channel, the same as in K3s's installer.
 const CHANNEL_DEFAULT: &str = "stable";
 
-/// What the inventory says.
+/// The inventory variables that select the K3s source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Said {
-    /// A file, or files by architecture.
+    /// A file, or a mapping from architecture to file.
     binary: Json,
-    /// A directory with files named as in releases.
+    /// A directory whose files are named as in K3s releases.
     bin_dir: Option<String>,
-    /// A file, a list of files, or either by architecture.
+    /// A file or a list of files, optionally keyed by architecture.
     images: Json,
     version: Option<String>,
     channel: Option<String>,
@@ -38,17 +38,17 @@ pub(super) struct Said {
 }
 
 impl Said {
-    /// `look` gives a variable's value, null without one.
+    /// Reads the settings using `look`, which returns a variable's value, or null if it is unset.
     pub(super) fn of(look: impl Fn(&str) -> Result<Json, String>) -> Result<Self, String> {
         let text = |name: &str| match look(name)? {
             Json::Null => Ok(None),
             Json::String(text) if !text.is_empty() => Ok(Some(text)),
-            _ => Err(format!("`{name}` must be a text")),
+            _ => Err(format!("`{name}` must be a string")),
         };
         let on_hosts = match text("k3s_download")?.as_deref() {
             None | Some("control") => false,
             Some("hosts") => true,
-            Some(_) => return Err("`k3s_download` is `control` or `hosts`".to_owned()),
+            Some(_) => return Err("`k3s_download` must be `control` or `hosts`".to_owned()),
         };
         let said = Self {
             binary: look("k3s_binary")?,
@@ -63,9 +63,9 @@ impl Said {
         let files = [!said.binary.is_null(), said.bin_dir.is_some()];
         let releases = [said.version.is_some(), said.channel.is_some()];
         let given = files.iter().chain(&releases).filter(|given| **given).count();
-        // A directory together with a version is one of that version.
+        // A directory may be combined with a version, which then describes its content.
         if given > 1 && !(given == 2 && said.bin_dir.is_some() && said.version.is_some()) {
-            return Err("give one of `k3s_binary`, `k3s_bin_dir`, `k3s_version` and `k3s_channel`"
+            return Err("set only one of `k3s_binary`, `k3s_bin_dir`, `k3s_version` and `k3s_channel`"
                 .to_owned());
         }
         if said.on_hosts && said.version.is_none() {
@@ -75,19 +75,19 @@ impl Said {
     }
 }
 
-/// The K3s that the inventory names for a host. A channel names none: it says where a new cluster begins, and where
-/// `upgrade` goes.
+/// The K3s that the inventory pins for a host. A channel pins nothing: it only selects the version
+/// for a new cluster and the target of `upgrade`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
-    /// A file of this machine's, in this version if it says one.
+    /// A file on the control node, with its version if known.
     File(Option<String>),
     /// A release.
     Release(String),
-    /// None.
+    /// Nothing is pinned.
     Nothing,
 }
 
-/// An architecture in the names of K3s's releases.
+/// An architecture as it appears in K3s release file names.
 struct Release {
     /// As in `sha256sum-amd64.txt`.
     name: &'static str,
@@ -95,7 +95,7 @@ struct Release {
     suffix: &'static str,
 }
 
-/// By what `uname -m` says (K3s's installer, `setup_verify_arch`).
+/// Maps a `uname -m` name to a release architecture, like `setup_verify_arch` in K3s's installer.
 fn release(architecture: &str) -> Result<Release, String> {
     let (name, suffix) = match architecture {
         "x86_64" | "amd64" => ("amd64", ""),
@@ -106,22 +106,22 @@ fn release(architecture: &str) -> Result<Release, String> {
     Ok(Release { name, suffix })
 }
 
-/// Finds K3s for hosts; what is the same for several is looked for once.
+/// Resolves K3s sources for hosts, caching lookups that several hosts share.
 pub(super) struct Sources {
     downloads: Option<Downloads>,
     check: bool,
     channels: BTreeMap<String, String>,
-    /// What files of this machine say their versions are.
+    /// The versions detected in files on the control node.
     files: BTreeMap<PathBuf, Option<String>>,
 }
 
 impl Sources {
-    /// In a check no binary is downloaded.
+    /// Creates a resolver. In check mode, no binary is downloaded.
     pub(super) fn new(check: bool) -> Self {
         Self { downloads: None, check, channels: BTreeMap::new(), files: BTreeMap::new() }
     }
 
-    /// The K3s that `said` names for a host of `architecture`.
+    /// Returns the K3s that `said` pins for a host of `architecture`.
     pub(super) fn named(&mut self, said: &Said, architecture: &str) -> Result<Named, Failure> {
         let bad = |why: String| Failure::new(ExitCode::BadInput, why);
         let file = format!("k3s{}", release(architecture).map_err(bad)?.suffix);
@@ -137,7 +137,7 @@ impl Sources {
         })
     }
 
-    /// The value of `k3s_source` for a host of `architecture`.
+    /// Returns the value of `k3s_source` for a host of `architecture`.
     pub(super) async fn resolve(
         &mut self,
         said: &Said,
@@ -163,7 +163,8 @@ impl Sources {
             let path = local(said, architecture, &file).map_err(bad)?.unwrap_or_default();
             fits(&path, architecture).map_err(|why| {
                 bad(format!("{}: {why}", path.display())).hint(
-                    "give the binary of each architecture: `k3s_binary: {x86_64: …, aarch64: …}`",
+                    "specify a binary for each architecture: `k3s_binary: {x86_64: …, \
+                         aarch64: …}`",
                 )
             })?;
             set("binary", path.to_string_lossy().into());
@@ -190,7 +191,7 @@ impl Sources {
         Ok(source)
     }
 
-    /// The version that the channel of `said` stands for now.
+    /// Returns the version that the channel in `said` currently resolves to.
     pub(super) async fn version_of(&mut self, said: &Said) -> Result<String, Failure> {
         let base = said.channel_url.as_deref().unwrap_or(CHANNEL_URL).trim_end_matches('/');
         let url = format!("{base}/{}", said.channel.as_deref().unwrap_or(CHANNEL_DEFAULT));
@@ -211,10 +212,11 @@ impl Sources {
     }
 }
 
-/// The K3s that an inventory names for hosts of `architecture`, by the variables that `look` gives.
+/// Returns the K3s that an inventory pins for hosts of `architecture`, reading variables through
+/// `look`.
 ///
 /// # Errors
-/// The variables are wrong, or a file is not there.
+/// Returns an error if the variables are invalid or a file does not exist.
 pub fn k3s_named(
     look: impl Fn(&str) -> Result<Json, String>,
     architecture: &str,
@@ -223,29 +225,30 @@ pub fn k3s_named(
     Sources::new(true).named(&said, architecture)
 }
 
-/// The release that an inventory's channel stands for now.
+/// Returns the release that an inventory's channel currently resolves to.
 ///
 /// # Errors
-/// The variables are wrong, or nobody tells.
+/// Returns an error if the variables are invalid or the channel cannot be resolved.
 pub async fn k3s_newest(look: impl Fn(&str) -> Result<Json, String>) -> Result<String, Failure> {
     let said = Said::of(look).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
     Sources::new(true).version_of(&said).await
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "what `map_err` hands over")]
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
 fn failed(error: DownloadError) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot get K3s: {}", chain(&error))).hint(
-        "without a way out, give `k3s_binary` or `k3s_bin_dir` (and `k3s_airgap_images`): docs/k3s.md",
+        "without internet access, set `k3s_binary` or `k3s_bin_dir` (and \
+             `k3s_airgap_images`): see docs/k3s.md",
     )
 }
 
-/// The binary that the inventory names as a file.
+/// Returns the local binary that the inventory specifies, if any.
 fn local(said: &Said, architecture: &str, file: &str) -> Result<Option<PathBuf>, String> {
     let path = match (&said.binary, &said.bin_dir) {
         (Json::String(path), _) => expanded(path),
         (Json::Object(by), _) => {
             let Some(Json::String(path)) = by_architecture(by, architecture) else {
-                return Err(format!("`k3s_binary` has none for {architecture}"));
+                return Err(format!("`k3s_binary` has no entry for {architecture}"));
             };
             expanded(path)
         }
@@ -256,14 +259,14 @@ fn local(said: &Said, architecture: &str, file: &str) -> Result<Option<PathBuf>,
     if path.is_file() {
         return Ok(Some(path));
     }
-    Err(format!("{} is not there, the K3s for {architecture}", path.display()))
+    Err(format!("{} does not exist (the K3s binary for {architecture})", path.display()))
 }
 
 fn by_architecture<'a>(by: &'a serde_json::Map<String, Json>, name: &str) -> Option<&'a Json> {
     by.get(name).or_else(|| by.get(release(name).ok()?.name))
 }
 
-/// The files with images: those that are named, and those in the directory of binaries.
+/// Returns the image archives: those that are listed, or else the one in the binary directory.
 fn images(said: &Said, release: &Release) -> Result<Vec<String>, String> {
     let listed = match &said.images {
         Json::Object(by) => by_architecture(by, release.name).unwrap_or(&Json::Null),
@@ -285,12 +288,13 @@ fn images(said: &Said, release: &Release) -> Result<Vec<String>, String> {
         paths.extend(found.into_iter().find(|path| path.is_file()));
     }
     if let Some(missing) = paths.iter().find(|path| !path.is_file()) {
-        return Err(format!("{} is not there (`k3s_airgap_images`)", missing.display()));
+        return Err(format!("{} does not exist (`k3s_airgap_images`)", missing.display()));
     }
     Ok(paths.iter().map(|path| path.to_string_lossy().into_owned()).collect())
 }
 
-/// Absolute paths of the files that variables name, by the variables' names; an empty text for none.
+/// Returns the absolute paths in the variables `names`, keyed by variable name. An unset variable
+/// yields an empty string.
 pub(super) fn files(
     look: &impl Fn(&str) -> Result<Json, String>,
     names: &[&str],
@@ -302,7 +306,7 @@ pub(super) fn files(
             Json::String(path) => {
                 let path = expanded(&path);
                 if !path.is_file() {
-                    return Err(format!("{} is not there (`{name}`)", path.display()));
+                    return Err(format!("{} does not exist (`{name}`)", path.display()));
                 }
                 path.to_string_lossy().into_owned()
             }
@@ -313,7 +317,7 @@ pub(super) fn files(
     Ok(Json::Object(found))
 }
 
-/// An absolute path: `~/` is the present user's home.
+/// Makes a path absolute, expanding `~/` to the current user's home directory.
 fn expanded(path: &str) -> PathBuf {
     let path = match (path.strip_prefix("~/"), etcetera::home_dir()) {
         (Some(rest), Ok(home)) => home.join(rest),
@@ -322,7 +326,7 @@ fn expanded(path: &str) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
 }
 
-/// Whether the program at `path` runs on `architecture`.
+/// Checks that the program at `path` runs on `architecture`.
 fn fits(path: &Path, architecture: &str) -> Result<(), String> {
     let mut header = Vec::new();
     let read = std::fs::File::open(path)
@@ -368,8 +372,8 @@ mod tests {
         let map = json!({ "k3s_binary": { "amd64": format!("{root}/k3s") } });
         assert_eq!(resolved(&map, "x86_64").await.unwrap()["binary"], x86["binary"]);
         let none = resolved(&map, "aarch64").await.unwrap_err();
-        assert_eq!(none, "`k3s_binary` has none for aarch64");
-        assert!(resolved(&by_dir, "armv7l").await.unwrap_err().contains("k3s-armhf is not there"));
+        assert_eq!(none, "`k3s_binary` has no entry for aarch64");
+        assert!(resolved(&by_dir, "armv7l").await.unwrap_err().contains("k3s-armhf does not exist"));
         for none in ["riscv64", "s390x"] {
             let refused = resolved(&by_dir, none).await.unwrap_err();
             assert!(refused.contains(&format!("no K3s for {none}")), "{refused}");
@@ -387,7 +391,7 @@ mod tests {
         let vars = json!({ "k3s_binary": path.to_str().unwrap() });
         assert!(resolved(&vars, "aarch64").await.is_ok());
         let refused = resolved(&vars, "x86_64").await.unwrap_err();
-        assert!(refused.ends_with("it is for aarch64, the host is x86_64"), "{refused}");
+        assert!(refused.ends_with("it is built for aarch64, but the host is x86_64"), "{refused}");
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
-//! Which K3s each host runs, and which one it is to get. What runs keeps its version unless the inventory names
-//! another, and a new node gets the version that the others have. What decides is what the hosts say.
+//! Determines which K3s version each host runs and which it should get. A running node keeps its
+//! version unless the inventory pins another, and a new node gets the version of the others.
+//! Decisions are based on what the hosts report.
 
 use serde_json::Value as Json;
 
@@ -17,22 +18,22 @@ use crate::run::host::HostRun;
 use crate::run::{Job, Run};
 use crate::template::Var;
 
-/// How long a K3s may take to say its version, in milliseconds.
+/// The timeout for `k3s --version`, in milliseconds.
 const VERSION_MS: u64 = 30_000;
 
-/// What happens to a host's K3s.
+/// The action to take on a host's K3s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// It stays as it is.
+    /// Keep the installed version.
     Stays(Option<String>),
-    /// The file that the inventory names takes its place.
+    /// Install the file that the inventory specifies.
     File(Option<String>),
-    /// This release takes its place.
+    /// Install this release.
     Release(String),
 }
 
 impl Choice {
-    /// The version that the host has in the end.
+    /// Returns the version that the host ends up with.
     pub(super) fn version(&self) -> Option<&str> {
         match self {
             Self::Stays(version) | Self::File(version) => version.as_deref(),
@@ -41,28 +42,29 @@ impl Choice {
     }
 }
 
-/// What a host and its cluster say of its K3s.
+/// The K3s versions that a host and its cluster report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Found {
-    /// The program that is there.
+    /// The version of the installed binary.
     program: Option<String>,
-    /// The node as the cluster knows it.
+    /// The node's version according to the cluster.
     node: Option<String>,
-    /// It belongs to a cluster: as a node, or by its data.
+    /// Whether the host belongs to a cluster, as a node or through its data.
     is_member: bool,
 }
 
 impl Found {
-    /// What a member runs, or ran last.
+    /// Returns the version that a cluster member runs, or ran last.
     fn runs(&self) -> Option<&str> {
         self.program.as_deref().or(self.node.as_deref()).filter(|_| self.is_member)
     }
 
-    /// What becomes of it. `shared` is what the other servers have; `None` means that nothing says which it shall
-    /// be.
+    /// Chooses the action for this host. `shared` is the version of the other servers. Returns
+    /// `None` if nothing determines the version.
     fn choose(&self, named: Named, shared: Option<&str>) -> Option<Choice> {
         let wanted = match named {
-            // A file is compared byte by byte: a build of one's own may keep its name.
+            // A file is compared by content, because a custom build may keep the same version
+            // string.
             Named::File(version) => return Some(Choice::File(version)),
             Named::Release(version) => version,
             Named::Nothing => self.runs().or(shared)?.to_owned(),
@@ -72,17 +74,17 @@ impl Found {
     }
 }
 
-/// What the program of the node at `place` is asked.
+/// Returns the read that queries the version of the binary at `place`.
 fn question(place: &Place) -> Read {
     let argv = vec![place.layout.binary.clone(), "--version".to_owned()];
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_MS, ..CommandSpec::default() })
 }
 
-/// The versions of a cluster's nodes as they are, and as `up` would make them; and what keeps its data. Nothing is
-/// changed, and nothing judged.
+/// Returns the cluster's datastore type, and each node's current version and the version that `up`
+/// would install. Changes nothing and enforces no version rules.
 ///
 /// # Errors
-/// The settings are wrong, or there is no K3s to be had.
+/// Returns an error if the settings are invalid or no K3s binary is available.
 pub async fn k3s_versions(
     job: Job<'_>,
     sink: &mut dyn EventSink,
@@ -95,7 +97,7 @@ pub async fn k3s_versions(
 }
 
 impl Run<'_> {
-    /// What becomes of the K3s of each of `hosts`.
+    /// Chooses the K3s action for each of `hosts`.
     pub(super) async fn choose_k3s(
         &mut self,
         hosts: &[Host],
@@ -104,7 +106,8 @@ impl Run<'_> {
         self.look_at_versions().await;
         let found: Vec<Found> = hosts.iter().map(|host| self.found(&host.name)).collect();
         let servers = hosts.iter().zip(&found).filter(|(host, _)| host.role == Role::Server);
-        // While an upgrade is half done, a new node gets what the last ones have: that goes with all.
+        // During a partial upgrade, a new node gets the oldest version, which is compatible with
+        // all servers.
         let shared =
             servers.filter_map(|(_, found)| found.runs()).min_by_key(|text| Version::parse(text));
         let mut choices = Vec::new();
@@ -137,12 +140,12 @@ impl Run<'_> {
         }
     }
 
-    /// The gate before another version. Tells of versions that go back.
+    /// Checks that the version changes are allowed, and warns about downgrades.
     ///
     /// # Errors
-    /// One may not follow another: nothing was touched.
+    /// Returns an error, before anything is changed, if a version change is not allowed.
     pub(super) fn judge_k3s(&self, hosts: &[Host], choices: &[Choice]) -> Result<(), Failure> {
-        // What a part of a restore puts there was judged before the cluster was stopped.
+        // The versions that a restore installs were checked before the cluster was stopped.
         if self.context.options.past_fence {
             return Ok(());
         }
@@ -155,7 +158,7 @@ impl Run<'_> {
                 && is_newer(now, to)
             {
                 self.context.warn(format!(
-                    "{}: K3s goes back from {now} to {to}, which is named",
+                    "{}: K3s goes back from {now} to {to}, as the inventory specifies",
                     node.node
                 ));
             }
@@ -163,7 +166,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// All nodes that are known, with what they run and what they will.
+    /// Returns all known nodes with their current and target versions.
     fn node_versions(&self, hosts: &[Host], choices: &[Choice]) -> Vec<NodeVersion> {
         let chosen = hosts.iter().zip(choices).map(|(host, choice)| NodeVersion {
             node: host.name.clone(),
@@ -184,7 +187,8 @@ impl Run<'_> {
         chosen.chain(others).collect()
     }
 
-    /// Reads what the cluster says of its nodes. Where it says nothing, the host's program is asked.
+    /// Reads node versions from the cluster, and queries a host's binary if the cluster reports
+    /// none.
     async fn look_at_versions(&mut self) {
         let reads = |host: &HostRun| {
             self.cluster.places.get(host.name()).map(|place| place.reads().to_vec())
@@ -209,7 +213,8 @@ impl Run<'_> {
         self.best_view()?.nodes.iter().find(|node| node.name == node_name)
     }
 
-    /// The version of the node of the host `name` when it is ready: that program runs there.
+    /// Returns the version of the node on the host `name` if it is ready, which proves that this
+    /// binary is running.
     fn running(&self, name: &str) -> Option<&str> {
         let node = self.node_of(name)?;
         Some(node.version.as_str()).filter(|version| node.ready && !version.is_empty())
@@ -234,7 +239,8 @@ impl Run<'_> {
         Found {
             program: self.running(name).map(str::to_owned).or(said),
             node: node.map(|node| node.version.clone()).filter(|version| !version.is_empty()),
-            // An agent has no data that tells, and nobody to say so while all servers are down.
+            // An agent has no data that shows its membership, and no server can confirm it while
+            // all are down.
             is_member: node.is_some()
                 || self.k3s_disk(host).is_some_and(|disk| !disk.removed)
                 || (host.fleet.role == Some(Role::Agent) && self.best_view().is_none()),
@@ -252,7 +258,7 @@ impl Run<'_> {
         self.hosts.iter().any(|host| self.k3s_disk(host).is_some())
     }
 
-    /// What the cluster's data is in.
+    /// Returns the type of the cluster's datastore.
     fn k3s_store(&self) -> Store {
         let mut disks = self.hosts.iter().filter_map(|host| self.k3s_disk(host)).peekable();
         let is_other =
@@ -261,11 +267,12 @@ impl Run<'_> {
     }
 }
 
-/// Servers have data, and nothing tells which K3s it is of.
+/// Builds the error for servers that have data but no detectable K3s version.
 fn unknown() -> Failure {
-    let message = "servers have a cluster's data, and no K3s is left that says its version";
+    let message = "the servers have cluster data, but no K3s binary remains from which to read its version";
     Failure::new(ExitCode::Refused, message).hint(
-        "name the one that the cluster had: `k3s_version` in the inventory; nothing was touched",
+        "set `k3s_version` in the inventory to the version that the cluster ran; nothing \
+             was changed",
     )
 }
 
@@ -284,12 +291,12 @@ mod tests {
         let named = |version: &str| Named::Release(version.to_owned());
         for (found, named, expected) in [
             (found("v1.34.1+k3s1", "v1.34.1+k3s1"), Named::Nothing, stays("v1.34.1+k3s1")),
-            // Its upgrade is half done: the program counts.
+            // The upgrade is half done, so the binary's version wins.
             (found("v1.35.6+k3s1", "v1.34.1+k3s1"), Named::Nothing, stays("v1.35.6+k3s1")),
-            // The host was installed anew.
+            // The host was reinstalled.
             (found("", "v1.34.1+k3s1"), Named::Nothing, comes("v1.34.1+k3s1")),
             (found("", ""), Named::Nothing, comes("v1.33.5+k3s1")),
-            // What was left there by another cluster does not count.
+            // A binary left over from another cluster is ignored.
             (found("v1.28.4+k3s1", ""), Named::Nothing, comes("v1.33.5+k3s1")),
             (found("v1.33.5+k3s1", ""), Named::Nothing, stays("v1.33.5+k3s1")),
             (found("v1.34.1+k3s1", "v1.34.1+k3s1"), named("v1.35.6+k3s1"), comes("v1.35.6+k3s1")),

@@ -1,5 +1,5 @@
-//! What each template gives, kept beside this file; the programs that read it have the last word
-//! in tests/suites/render.rs.
+//! Snapshot tests of the rendered templates. `tests/suites/render.rs` validates the output with the
+//! programs that read it.
 
 use super::super::reach::fleet;
 use super::*;
@@ -90,7 +90,7 @@ fn what_watches_the_snapshots_of_k3s() {
         shown(&inventory, "server2", "k3s/snapshot-monitor.yaml.j2", &[])
     };
     let text = monitored("{monitor: true}");
-    // The others differ in the server's name.
+    // The remaining documents differ only in the server's name.
     let first: Vec<&str> = text.split("---\n").take(2).collect();
     insta::assert_snapshot!("snapshot-monitor", first.join("---\n"));
     let jobs: Vec<serde_json::Value> = serde_yaml::Deserializer::from_str(&text)
@@ -119,7 +119,7 @@ fn what_is_asked_for_by_a_variable() {
     assert!(text.contains("bind *:9345") && !text.contains(":2379"), "{text}");
     assert!(text.contains("server1 192.0.2.11:6443 check port 9345 "), "{text}");
     assert!(text.contains("httpchk GET /ping\n"), "{text}");
-    // K3s's store is for its servers alone.
+    // Only K3s's servers may reach its store.
     let k3s = INVENTORY.replace("cluster_name: production", "distribution: k3s");
     for template in ["haproxy.cfg.j2", "nginx.conf.j2"] {
         let text = shown(&k3s, "lb1", template, &[]);

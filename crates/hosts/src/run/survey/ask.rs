@@ -1,4 +1,4 @@
-//! What is asked of one host, and what its answers say. Pure.
+//! Builds the survey's reads for one host and interprets their results. Performs no I/O.
 
 use super::Depth;
 use crate::cluster::checks::{HostSeen, PortSeen, SpaceSeen};
@@ -13,13 +13,13 @@ use crate::protocol::{
 use crate::run::address::Place;
 use crate::run::host::HostRun;
 
-/// What a server's store needs at first: two segments of the log, a snapshot and certificates.
+/// The initial space that a server's store needs: two log segments, a snapshot and certificates.
 const STORE_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
-/// What an agent's files need.
+/// The space that an agent's files need.
 const AGENT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
-/// How long K3s may take to print its version, in milliseconds.
+/// The timeout for `k3s --version`, in milliseconds.
 const VERSION_TIMEOUT_MS: u64 = 30_000;
 
 pub(super) fn vitals() -> Read {
@@ -46,7 +46,7 @@ pub(super) fn metrics(place: &Place, host: &HostRun) -> Measure {
     })
 }
 
-/// All that is asked of `host` in one request.
+/// Returns all reads for `host`, to be sent in one request.
 pub(super) fn questions(place: Option<&Place>, host: &HostRun, depth: Depth) -> Vec<Read> {
     if !depth.basics {
         return Vec::new();
@@ -105,7 +105,7 @@ fn version(place: &Place) -> Read {
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
 }
 
-/// Where something will be written: data, configuration, binary, unit.
+/// Returns the paths that will be written: data, configuration, binary and unit.
 fn targets(place: &Place) -> impl Iterator<Item = String> {
     let layout = &place.layout;
     [&layout.data_dir, &layout.config_dir, &layout.binary, &layout.unit_file]
@@ -113,7 +113,7 @@ fn targets(place: &Place) -> impl Iterator<Item = String> {
         .into_iter()
 }
 
-/// Puts the answers into `seen`.
+/// Fills `seen` with the results of the reads.
 pub(super) fn fill(seen: &mut HostSeen, place: &Place, host: &HostRun, world: &World) {
     let Some(Observed::Service(service)) = world.peek(&service(place)) else { return };
     seen.ports = Some(ports(place, service, world));
@@ -131,7 +131,7 @@ pub(super) fn fill(seen: &mut HostSeen, place: &Place, host: &HostRun, world: &W
         seen.k3s_version = text.split_whitespace().find_map(Version::parse);
     }
     let executor = host.facts().map(|facts| facts.executor_sha256.as_str());
-    // A node that is there and runs is not written anew.
+    // A node that is installed and running is not rewritten.
     let is_new = seen.view.as_ref().is_none_or(|view| !view.ready);
     let binary_bytes = std::fs::metadata("/proc/self/exe").map_or(0, |own| own.len());
     let has_data = seen.disk.is_some();
@@ -144,7 +144,8 @@ pub(super) fn fill(seen: &mut HostSeen, place: &Place, host: &HostRun, world: &W
         spaces(place, world, executor, if is_new { (data_bytes, binary_bytes) } else { (0, 0) });
 }
 
-/// Room where something will be written: `bytes` of data and of the binary.
+/// Returns the free space at each path that will be written. `bytes` is the space needed for data
+/// and for the binary.
 fn spaces(
     place: &Place,
     world: &World,
@@ -186,11 +187,12 @@ fn spaces(
     wanted.into_iter().filter(|(.., is_written)| *is_written).filter_map(space).collect()
 }
 
-/// The ports that the node needs, and who else has them.
+/// Returns the ports that the node needs, and any other process that is using them.
 fn ports(place: &Place, service: &ServiceFacts, world: &World) -> Vec<PortSeen> {
     let own = |found: &Listener| match (found.pid, service.pid) {
         (Some(pid), Some(own)) => pid == own,
-        // Who it is cannot be seen: the node, if it runs.
+        // If the listener cannot be identified, assume that it is the node, provided that it is
+        // running.
         _ => service.active || service.starting,
     };
     let port = |at: &(String, u16)| {
@@ -203,12 +205,12 @@ fn ports(place: &Place, service: &ServiceFacts, world: &World) -> Vec<PortSeen> 
     place.listens.iter().map(port).collect()
 }
 
-/// Who has a port, as far as that could be seen.
+/// Describes the process that holds a port, as far as it could be identified.
 fn holder(found: &Listener) -> String {
     match (&found.process, found.pid) {
         (Some(process), Some(pid)) => format!("{process} (pid {pid})"),
         (None, Some(pid)) => format!("process {pid}"),
-        _ => "a process that may not be seen".to_owned(),
+        _ => "a process that this user cannot inspect".to_owned(),
     }
 }
 

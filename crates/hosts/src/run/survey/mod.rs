@@ -1,8 +1,8 @@
-//! Measures hosts for the checks of [`crate::cluster::checks`]: what is asked of whom, and what the
-//! answers come to. Judges nothing.
+//! Measures hosts for the checks in [`crate::cluster::checks`]: decides what to read from each host
+//! and collects the results, without evaluating them.
 //!
-//! In three looks: what each host is and has (one round trip), then listeners on the hosts that are
-//! to be reached, then probes and the speed of disks. Answers are not kept: each look is a new one.
+//! There are three stages: each host's basic state (one round trip), then listeners on the hosts
+//! that must be reachable, and then probes and disk speed. Results are never cached.
 
 mod ask;
 mod network;
@@ -24,20 +24,20 @@ use crate::node::config::etcd::differences;
 use crate::pki::token::Token;
 use crate::protocol::{Measure, Measured, Observed, Read};
 
-/// How closely a host is looked at.
+/// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Depth {
-    /// Ports, room, clock, load: one round trip.
+    /// Ports, free space, clock and load, in one round trip.
     pub(super) basics: bool,
-    /// The ways from and to it, and for that listeners.
+    /// Connectivity to and from the host, which requires listeners.
     pub(super) network: bool,
-    /// The speed of its disk.
+    /// Disk speed.
     pub(super) disk: bool,
-    /// Its node: log, certificates, counters.
+    /// The node's log, certificates and metrics.
     pub(super) node: bool,
 }
 
-/// One host's answers, and when they were given.
+/// One host's results, and the time span in which they were read.
 #[derive(Debug, Default)]
 pub(super) struct Looked {
     pub(super) world: World,
@@ -46,7 +46,7 @@ pub(super) struct Looked {
 }
 
 impl Looked {
-    /// The answer to a measurement.
+    /// Returns the result of a measurement.
     fn measured(&self, what: &Measure) -> Option<&Measured> {
         match self.world.peek(&Read::Measure(what.clone())) {
             Some(Observed::Measured(measured)) => Some(measured),
@@ -55,13 +55,13 @@ impl Looked {
     }
 }
 
-/// Milliseconds since 1970 by this machine's clock.
+/// Returns the control node's time in milliseconds since the Unix epoch.
 fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A text, or a list of them.
+/// Flattens a string or a list of strings.
 fn texts(value: &Json) -> Vec<String> {
     match value {
         Json::Array(items) => items.iter().flat_map(texts).collect(),
@@ -71,7 +71,8 @@ fn texts(value: &Json) -> Vec<String> {
 }
 
 impl Run<'_> {
-    /// Takes `reads` of each host, all hosts at once; who is lost on the way is out.
+    /// Performs each host's `reads`, on all hosts concurrently. A host that is lost is removed from
+    /// the run.
     async fn look_all(&mut self, reads: Vec<Vec<Read>>) -> Vec<Looked> {
         let context = &self.context;
         let work =
@@ -99,11 +100,12 @@ impl Run<'_> {
         looked.into_iter().map(|(_, looked)| looked).collect()
     }
 
-    /// Looks at each host as closely as `depths` says, one for each, and gives all that is known.
+    /// Surveys each host according to its entry in `depths`, and returns all collected facts.
     pub(super) async fn survey(&mut self, depths: &[Depth]) -> Scene {
         let precise = depths.iter().any(|depth| depth.node || depth.disk);
         let clocks = if precise {
-            // On its own, so that what takes long does not blur what the time was.
+            // Read the clock in a separate request, so that slow reads do not distort the
+            // measurement.
             let vitals =
                 |depth: &Depth| if depth.basics { vec![ask::vitals()] } else { Vec::new() };
             Some(self.look_all(depths.iter().map(vitals).collect()).await)
@@ -125,7 +127,7 @@ impl Run<'_> {
             host.probes = probes;
             host.disk_speed = disk_speed;
         }
-        // Who was lost on the way is so in the end.
+        // Include the hosts that were lost during the survey.
         for (host, seen) in self.hosts.iter().zip(&mut seen) {
             seen.lost.clone_from(&host.lost_why);
             seen.lost_hint.clone_from(&host.lost_hint);
@@ -177,8 +179,8 @@ impl Run<'_> {
         seen
     }
 
-    /// Settings that must be equal on all servers and are not. K3s's were compared when the hosts were
-    /// gathered.
+    /// Returns the settings that must be equal on all servers but differ. K3s's settings were
+    /// already compared when the hosts were first observed.
     pub(super) fn differences(&self) -> Vec<String> {
         if self.fleet.distribution == Distribution::K3s {
             return self.cluster.differences.clone();
@@ -193,8 +195,8 @@ impl Run<'_> {
         differences(&settings)
     }
 
-    /// What bootstrap-or-join has to say. That a host which is away may have data is left out: it is
-    /// away, and that is said.
+    /// Returns the findings of the bootstrap-or-join decision. The finding that an unreachable host
+    /// may have data is omitted, because the host is already reported as unreachable.
     pub(super) fn safety(&mut self) -> Vec<crate::cluster::safety::SafetyFinding> {
         let mut findings = match self.cluster.decide(&self.hosts) {
             Err(findings) => findings,

@@ -1,4 +1,4 @@
-//! Listeners, probes and disks: what hosts find when they try each other.
+//! Tests host-to-host connectivity with listeners and probes, and measures disk speed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,22 +8,22 @@ use crate::cluster::layout::Role;
 use crate::protocol::{DiskSpeed, Door, Measure, Measured, Observed, Opened, Reached, Read};
 use crate::run::Run;
 
-/// How long one port is tried, in milliseconds.
+/// The timeout for probing one port, in milliseconds.
 const PROBE_TIMEOUT_MS: u64 = 2_000;
 
-/// How long listeners stay open if nobody closes them, in milliseconds.
+/// The time after which listeners close by themselves, in milliseconds.
 const LISTEN_MS: u64 = 60_000;
 
-/// How many writes show how fast a disk is: enough for the slowest of a hundred to be seen ten times.
+/// The number of writes in a disk test, which gives ten samples at or above the 99th percentile.
 const DISK_WRITES: u32 = 1_000;
 
-/// How long a slow disk may take to show it, in milliseconds.
+/// The time limit for a disk test, in milliseconds.
 const DISK_TIMEOUT_MS: u64 = 4_000;
 
-/// What one host found: the others' ports, and its disk.
+/// One host's results: its probes of other hosts' ports, and its disk speed.
 pub(super) type Found = (Vec<ProbeSeen>, Option<Result<DiskSpeed, String>>);
 
-/// A port of a host that another one must reach.
+/// A port on one host that another host must be able to reach.
 #[derive(Clone, Debug)]
 struct Way {
     from: usize,
@@ -32,8 +32,8 @@ struct Way {
 }
 
 impl Run<'_> {
-    /// Every host that is asked for tries all ports that it must reach, and is tried by the others;
-    /// then all listeners are closed.
+    /// Has each selected host probe all ports that it must reach, and be probed by the others, and
+    /// then closes all listeners.
     pub(super) async fn network(&mut self, depths: &[Depth]) -> Vec<Found> {
         let ways = self.ways(depths);
         if ways.is_empty() && !depths.iter().any(|depth| depth.disk) {
@@ -69,7 +69,7 @@ impl Run<'_> {
         found
     }
 
-    /// All ways of which at least one end is asked for.
+    /// Returns all required connections that have a selected host at either end.
     fn ways(&self, depths: &[Depth]) -> Vec<Way> {
         let wiring =
             Wiring { distribution: self.fleet.distribution, external: self.cluster.external };
@@ -93,7 +93,7 @@ impl Run<'_> {
         ways
     }
 
-    /// By host: the doors that others try.
+    /// Returns, for each host, the endpoints that other hosts probe.
     fn doors(&self, ways: &[Way]) -> Vec<Vec<Door>> {
         let mut doors: Vec<BTreeMap<String, Door>> = vec![BTreeMap::new(); self.hosts.len()];
         for way in ways {
@@ -104,8 +104,9 @@ impl Run<'_> {
         doors.into_iter().map(|doors| doors.into_values().collect()).collect()
     }
 
-    /// A host that is asked for opens its doors. One that is not may run a node, which nobody gets in
-    /// the way of: who listens there is read.
+    /// Returns the reads that prepare each host for probes. A selected host opens listeners. Any
+    /// other host may be running a node that must not be disturbed, so its existing listeners are
+    /// only inspected.
     fn listens(&self, depths: &[Depth], doors: &[Vec<Door>]) -> Vec<Vec<Read>> {
         let read = |(number, doors): (usize, &Vec<Door>)| {
             if doors.is_empty() {
@@ -122,8 +123,8 @@ impl Run<'_> {
         doors.iter().enumerate().map(read).collect()
     }
 
-    /// Where the host itself listens for a door: on its address if it has it, else on all, for there
-    /// may be a translation in between.
+    /// Returns the local address on which a host listens for an endpoint: the endpoint's address if
+    /// the host has it, otherwise all addresses, because there may be NAT in between.
     fn local(&self, number: usize, door: &Door) -> Door {
         let facts = self.hosts.get(number).and_then(|host| host.facts());
         if facts.is_none_or(|facts| facts.addresses.contains(&door.address)) {
@@ -133,20 +134,20 @@ impl Run<'_> {
         Door { address: any.to_owned(), ..door.clone() }
     }
 
-    /// What the listeners of a host say: nobody else says it.
+    /// Returns the unique greeting of a host's listeners.
     fn greeting(&self, number: usize) -> String {
         let name = self.hosts.get(number).map_or("", |host| host.name());
         format!("k3sup-rs {} {name}", self.context.id)
     }
 
-    /// By host: what it tries.
+    /// Returns the probes that each host performs.
     fn tries(&self, ways: &[Way], opened: &[BTreeMap<String, Opened>]) -> Vec<Vec<Try>> {
         let mut tries: Vec<Vec<Try>> = self.hosts.iter().map(|_| Vec::new()).collect();
         let mut done = BTreeSet::new();
         for way in ways.iter().filter(|way| done.insert((way.from, way.to, key(&way.door)))) {
             let to = self.hosts.get(way.to).map_or("", |host| host.name()).to_owned();
             let opened = opened.get(way.to).and_then(|opened| opened.get(&key(&way.door)));
-            // Where nobody listens nothing can be tried, and what is off there others find.
+            // A port without a listener cannot be probed. Other checks report problems with it.
             let one = opened.map(|opened| attempt(to, &way.door, opened, || self.greeting(way.to)));
             if let Some(tries) = tries.get_mut(way.from) {
                 tries.extend(one);
@@ -175,7 +176,8 @@ fn listener(door: Door) -> Read {
     Read::Listener { address: door.address, port: door.port }
 }
 
-/// What came of opening `doors`, or who has them: those that nobody has are left out.
+/// Returns the state of each of `doors`: the result of opening it, or that it is in use. Endpoints
+/// without a listener are omitted.
 fn answers(looked: &Looked, reads: &[Read], doors: &[Door]) -> BTreeMap<String, Opened> {
     let answer = |read| match looked.world.peek(read) {
         Some(Observed::Measured(Measured::Listening(opened))) => opened.clone(),
@@ -189,17 +191,17 @@ fn answers(looked: &Looked, reads: &[Read], doors: &[Door]) -> BTreeMap<String, 
     taken.filter_map(|(door, read)| Some((key(door), answer(read).pop()?))).collect()
 }
 
-/// One port to try.
+/// One port to probe.
 #[derive(Clone, Debug)]
 struct Try {
     to: String,
     door: Door,
-    /// `None` when it cannot be tried, and why.
+    /// The probe, or `None` if the port cannot be probed, in which case `why_not` has the reason.
     read: Option<Read>,
     why_not: String,
 }
 
-/// `opened`: what came of opening the door.
+/// Builds the probe for an endpoint. `opened` is the result of opening its listener.
 fn attempt(to: String, door: &Door, opened: &Opened, greeting: impl FnOnce() -> String) -> Try {
     let probe = |greeting| {
         let door = door.clone();
@@ -208,7 +210,7 @@ fn attempt(to: String, door: &Door, opened: &Opened, greeting: impl FnOnce() -> 
     let (read, why_not) = match opened {
         Opened::Open => (probe(Some(greeting())), String::new()),
         Opened::Failed(why) => (None, format!("{to} cannot listen there: {why}")),
-        // Whoever has a port of UDP does not answer what it does not understand.
+        // A process that holds a UDP port does not reply to unknown datagrams.
         Opened::Taken if door.udp => (None, "in use".to_owned()),
         Opened::Taken => (probe(None), String::new()),
     };
@@ -216,7 +218,7 @@ fn attempt(to: String, door: &Door, opened: &Opened, greeting: impl FnOnce() -> 
 }
 
 impl Try {
-    /// `None` when the host that was to try is gone.
+    /// Returns the probe's result, or `None` if the probing host was lost.
     fn seen(self, looked: &Looked) -> Option<ProbeSeen> {
         let reached = match &self.read {
             None => Reached::Failed(self.why_not),

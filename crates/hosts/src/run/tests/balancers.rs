@@ -1,10 +1,10 @@
-//! site.yml and reset.yml with load balancers.
+//! Tests of `site.yml` and `reset.yml` with load balancers.
 
 use super::*;
 use crate::protocol::Facts;
 use crate::run::fake::File;
 
-/// The text of a file of a host.
+/// Returns the text of a file on a host.
 fn text(stage: &Stage, host: &str, path: &str) -> String {
     let world = stage.world.lock();
     let file = world.hosts[host].files.get(&format!("/lab/{host}{path}"));
@@ -88,7 +88,7 @@ fn a_reset_takes_away_what_came_with_the_balancer() {
     });
 }
 
-/// After `up` with nginx and keepalived on a host of the system `os` that has curl.
+/// Runs `up` with nginx and keepalived on a host that runs `os` and has curl.
 async fn with_nginx_on(os: &str, selinux: &str) -> Stage {
     let mut stage = Stage::new(1, 0).with_balancers(1);
     for (name, value) in [

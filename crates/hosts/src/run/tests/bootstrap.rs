@@ -1,4 +1,4 @@
-//! site.yml from any state to one ready cluster.
+//! Tests that `site.yml` converges from any state to one ready cluster.
 
 use bytes::Bytes;
 
@@ -7,14 +7,14 @@ use super::*;
 
 fn assert_up(stage: &Stage) {
     let world = stage.world.lock();
-    assert_eq!(world.founded, 1, "one cluster was ever founded");
+    assert_eq!(world.founded, 1, "exactly one cluster was created");
     assert_eq!(world.clusters.len(), 1);
     let servers = world.hosts.values().filter(|host| host.role == Some(Role::Server)).count();
     assert_eq!(world.clusters.values().next().unwrap().len(), servers);
     for (name, host) in &world.hosts {
         assert!(host.running && host.enabled, "{name}");
         assert_eq!(host.started_with.as_ref(), Some(&world.configured(name)), "{name}");
-        assert!(!host.files.keys().any(|path| path.contains("/pending/")), "{name} is owed");
+        assert!(!host.files.keys().any(|path| path.contains("/pending/")), "{name} has pending handlers");
     }
     for host in world.hosts.values().filter(|host| host.role == Some(Role::Server)) {
         let bootstrap = host.files.iter().find(|(path, _)| path.ends_with("bootstrap.yaml"));
@@ -54,7 +54,7 @@ fn a_restart_that_an_earlier_run_owes_is_made_also_after_other_changes() {
         good(&stage.up().await.unwrap());
         {
             let mut world = stage.world.lock();
-            // Down, so that an earlier play starts them all.
+            // Stop all nodes, so that an earlier play starts them all.
             world.hosts.values_mut().for_each(|host| host.running = false);
             let files = &mut world.host("server3").files;
             let bootstrap = files.keys().find(|path| path.ends_with("bootstrap.yaml")).unwrap();
@@ -83,7 +83,7 @@ fn a_node_that_joins_after_it_was_looked_at_is_no_reason_to_refuse() {
                 world.clusters.values_mut().next().unwrap().retain(|_, node| node != name);
             }
             world.host("server3").running = false;
-            // Server1's last task is still to be done: its change lets server2 join.
+            // The last task of server1 is still pending, and its change lets server2 join.
             world.host("server1").files.retain(|path, _| !path.ends_with("bootstrap.yaml"));
             world.joining = Some("server2".to_owned());
         }
@@ -101,7 +101,7 @@ fn a_member_whose_node_is_still_joining_is_not_taken_for_one_whose_disk_was_lost
         good(&stage.up().await.unwrap());
         let members = {
             let mut world = stage.world.lock();
-            // It is a member already; what it writes on its disk is there a moment later.
+            // The node is already a member, but has not yet written that to its disk.
             world.host("server2").disk = None;
             world.host("server1").files.retain(|path, _| !path.ends_with("bootstrap.yaml"));
             world.joining = Some("server2".to_owned());
@@ -184,7 +184,7 @@ fn a_removed_member_sets_its_data_aside_and_joins_again() {
                 panic!("server2 has data")
             };
             world.clusters.get_mut(&cluster).unwrap().remove(&id);
-            // The directory that is set aside.
+            // Create the directory that gets backed up.
             let db = format!("{}/server/db", world.layout("server2").data_dir);
             let directory = super::super::fake::File { content: None, mode: 0o700 };
             world.host("server2").files.insert(db, directory);
@@ -260,7 +260,7 @@ fn only_one_operator_at_a_time() {
         let failure = stage.up().await.unwrap_err();
         assert_eq!(failure.code, ExitCode::Locked);
         assert_eq!(stage.world.lock().changes, 0);
-        assert_eq!(stage.world.lock().host("server1").lock, None, "given back");
+        assert_eq!(stage.world.lock().host("server1").lock, None, "the lock is released");
         stage.options.break_lock = true;
         good(&stage.up().await.unwrap());
     });
@@ -309,10 +309,11 @@ fn reset_leaves_nothing_behind() {
     });
 }
 
-/// Runs to the end after the control machine died after `after` changes; gives the end state.
+/// Crashes the control node after `after` changes, runs again to completion and returns the end
+/// state.
 async fn crash_and_run_again(mut stage: Stage, after: u32) -> (Stage, String) {
     stage.world.lock().changes_left = Some(after);
-    // How a run ends whose control machine dies does not matter.
+    // The outcome of the crashed run does not matter.
     drop(stage.up().await);
     stage.world.lock().changes_left = None;
     stage.options.break_lock = true;
@@ -367,9 +368,10 @@ fn the_lock_of_a_dead_process_of_this_machine_is_taken_over() {
         stage.world.lock().changes_left = Some(3);
         drop(stage.up().await);
         stage.world.lock().changes_left = None;
-        let left = stage.world.lock().host("server1").lock.clone().expect("it is left behind");
+        let left = stage.world.lock().host("server1").lock.clone().expect("the crashed run leaves its lock behind");
         assert!(stage.up().await.is_err_and(|failure| failure.code == ExitCode::Locked));
-        // As the same process holds it, it counts as alive; no process has this number.
+        // The lock counts as live because this process holds it, so substitute a PID that does not
+        // exist.
         let path = "/lab/server1/run/k3sup-rs/lock";
         let holder = json!({ "id": left, "owner": "a@b pid 2147483646", "purpose": "up",
             "since_unix_ms": 0, "expires_unix_ms": 0 });

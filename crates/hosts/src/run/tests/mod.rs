@@ -1,4 +1,4 @@
-//! The engine against hosts in memory.
+//! Tests of the engine against in-memory hosts.
 
 mod balancers;
 mod bootstrap;
@@ -18,17 +18,17 @@ use super::*;
 use crate::secret::Secret;
 use crate::template::Vars;
 
-/// A token's secret that must never be seen.
+/// A token secret that must never appear in the output.
 const SECRET: &str = "hunter22hunter22hunter22hunter22";
 
-/// A world with an engine to run playbooks on it.
+/// A set of fake hosts, with an engine to run playbooks on them.
 struct Stage {
     world: Arc<Mutex<World>>,
     fleet: Fleet,
     options: Options,
     events: Vec<Event>,
     runs: u32,
-    /// The playbooks are a person's own.
+    /// Whether the playbooks are user-defined.
     is_own: bool,
 }
 
@@ -121,7 +121,7 @@ impl Stage {
         self.events.clear();
         let summary = execute(job, &mut self.events).await;
         let shown = format!("{:?}", self.events);
-        assert!(!shown.contains(SECRET), "the secret is shown");
+        assert!(!shown.contains(SECRET), "the secret appears in an event");
         summary
     }
 
@@ -136,7 +136,7 @@ impl Stage {
         })
     }
 
-    /// `host task: status` of all results, those that did nothing left out.
+    /// Returns `host task: status` for each result whose status is in `wanted`.
     fn told(&self, wanted: &[Status]) -> Vec<String> {
         let chosen = self.results().filter(|result| wanted.contains(&result.status));
         chosen

@@ -1,8 +1,9 @@
-//! restart.yml and replace.yml: the order, what is refused, and every point at which a run can die.
+//! Tests of `restart.yml` and `replace.yml`: ordering, refusals and recovery from a crash at every
+//! point.
 
 use super::*;
 
-/// What `replace` does, in two runs.
+/// Performs the two runs of the `replace` command.
 async fn replace(stage: &mut Stage, node: &str) -> Result<(), Failure> {
     let mut extra = stage.fleet.extra.as_ref().clone();
     for name in ["leaving_node", "leaving_host"] {
@@ -16,7 +17,7 @@ async fn replace(stage: &mut Stage, node: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What `upgrade --to FILE` does.
+/// Performs the equivalent of `upgrade --to FILE`.
 async fn upgrade(stage: &mut Stage, to: &Path) -> Result<RunSummary, Failure> {
     let mut extra = stage.fleet.extra.as_ref().clone();
     extra.insert("upgrade_to".to_owned(), Var::Plain(to.to_str().unwrap().into()));
@@ -24,14 +25,14 @@ async fn upgrade(stage: &mut Stage, to: &Path) -> Result<RunSummary, Failure> {
     stage.play("upgrade.yml", None).await
 }
 
-/// Another binary, as good as any.
+/// Creates a different binary with arbitrary content.
 fn another_binary(dir: &tempfile::TempDir) -> std::path::PathBuf {
     let path = dir.path().join("k3sup-rs-next");
     std::fs::write(&path, "another binary").unwrap();
     path
 }
 
-/// A cluster whose second server has its data where `replace` sets it aside.
+/// Creates a cluster whose second server has a data directory for `replace` to back up.
 async fn cluster() -> Stage {
     let mut stage = Stage::new(3, 1);
     stage.up().await.unwrap();
@@ -39,7 +40,7 @@ async fn cluster() -> Stage {
     stage
 }
 
-/// The fakes' nodes write no files: where there is data its directory is made.
+/// Creates the data directory of server2 if it has data, because fake nodes write no files.
 fn keep_data(stage: &Stage) {
     let mut world = stage.world.lock();
     let data = format!("{}/server/db", world.layout("server2").data_dir);
@@ -132,7 +133,7 @@ fn a_replacement_that_dies_after_any_change_and_is_run_again_ends_in_the_same_st
         for after in 0..changes {
             let mut stage = cluster().await;
             stage.world.lock().changes_left = Some(after);
-            // It dies somewhere in the first run or in the second.
+            // The crash happens somewhere in the first or second run.
             let mut extra = stage.fleet.extra.as_ref().clone();
             for name in ["leaving_node", "leaving_host"] {
                 extra.insert(name.to_owned(), Var::Plain("server2".into()));
@@ -166,7 +167,7 @@ fn an_upgrade_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state
         let expected = whole.world.lock().end_state();
         assert!(expected.contains("k3sup-rs.previous"), "{expected}");
         assert!(!expected.contains(".upgrading"), "{expected}");
-        // It dies once, or a second time when it is run again.
+        // Crash once, or a second time during the rerun.
         for (after, again) in (0..changes).flat_map(|after| [(after, None), (after, Some(3))]) {
             let mut stage = cluster().await;
             for left in [Some(after), again].into_iter().flatten() {

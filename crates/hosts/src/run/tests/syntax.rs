@@ -1,10 +1,10 @@
-//! What Ansible's keywords do, in small playbooks.
+//! Tests of Ansible's keywords, using small playbooks.
 
 use std::fs;
 
 use super::*;
 
-/// Runs `tasks` as a play on `servers` hosts; gives the stage after it and what it came to.
+/// Runs the text `playbook` on the hosts of `stage` and returns the result.
 async fn run_on(stage: &mut Stage, playbook: &str) -> Result<RunSummary, Failure> {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("templates")).unwrap();
@@ -13,7 +13,8 @@ async fn run_on(stage: &mut Stage, playbook: &str) -> Result<RunSummary, Failure
     stage.play("play.yml", Some(directory.path())).await
 }
 
-/// Runs a playbook on two servers; gives `host task: status` (with item and message) in order.
+/// Runs a playbook on two servers and returns `host task: status` lines in order, with items and
+/// messages.
 fn told(playbook: &str) -> Vec<String> {
     let mut stage = Stage::new(2, 0);
     block_on(async {
@@ -187,7 +188,7 @@ fn run_once_and_delegate_to() {
         ]
     );
     assert_eq!(ends.len(), 2);
-    assert!(ends[0].contains("play.yml:6:47: nobody takes no part in the run"), "{ends:?}");
+    assert!(ends[0].contains("play.yml:6:47: nobody is not part of the run"), "{ends:?}");
 }
 
 #[test]
@@ -231,7 +232,7 @@ fn an_undefined_variable_fails_the_task_with_its_name() {
     let lines = one("    - {name: a, debug: {msg: '{{ nothing }}'}}\n");
     let line = &lines[0];
     assert!(line.starts_with("server1 a: Failed ") && line.contains("nothing"), "{line}");
-    // Where the task stands.
+    // The message includes the task's location.
     assert!(line.contains("play.yml:4:7: argument `msg`"), "{line}");
 }
 
@@ -247,7 +248,7 @@ fn a_secret_is_hidden_wherever_it_is_used() {
     - {name: e, debug: {msg: '{{ item }}'}, loop: ['{{ cluster_token }}']}
     - {name: f, command: id, no_log: true}
 ";
-    // `play` asserts that no event shows it.
+    // `play` asserts that no event contains the secret.
     block_on(run_on(&mut stage, playbook)).unwrap();
     let results: Vec<&TaskResult> = stage.results().collect();
     assert_eq!(results[1].status, Status::Failed);
@@ -283,7 +284,7 @@ fn a_host_that_is_lost_leaves_and_the_others_go_on() {
 ";
     stage.world.lock().host("server2").unreachable = true;
     let summary = block_on(run_on(&mut stage, playbook));
-    // Nobody knows whether server2 has the cluster's data, but this playbook founds none.
+    // It is unknown whether server2 has cluster data, but this playbook does not create a cluster.
     let summary = summary.unwrap();
     assert_eq!(summary.unreachable, ["server2"]);
     assert_eq!(stage.told(&[Status::Changed]).len(), 2);
@@ -309,7 +310,7 @@ fn an_interruption_ends_after_the_step_and_says_what_is_left() {
     let Some(Event::Undone { steps }) =
         stage.events.iter().find(|event| matches!(event, Event::Undone { .. }))
     else {
-        panic!("it does not say what is left")
+        panic!("no event lists the remaining steps")
     };
     assert!(steps.iter().any(|step| step == "play Agents"), "{steps:?}");
 }
@@ -341,7 +342,7 @@ fn a_host_whose_link_is_cut_again_and_again_is_given_up() {
         let summary = run_on(&mut stage, &play).await.unwrap();
         assert_eq!(summary.unreachable, ["server1"]);
     });
-    // What was done before the answer was lost was seen, and not done twice.
+    // Changes whose response was lost were observed afterwards and not repeated.
     assert_eq!(stage.world.lock().changes, 4);
 }
 
@@ -357,9 +358,9 @@ fn who_logs_in_as_another_than_root_is_no_hindrance() {
         let summary = block_on(run_on(&mut stage, play)).unwrap();
         assert_eq!(summary.failed, Vec::<String>::new(), "{play}");
         assert!(stage.world.lock().host("agent1").files.contains_key("/a"), "{play}");
-        assert!(stage.world.lock().host("server1").lock.is_none(), "the lock is given back");
+        assert!(stage.world.lock().host("server1").lock.is_none(), "the lock is released");
     }
-    // What a verb does is root's anyway.
+    // Built-in commands always run as root.
     let mut stage = Stage::new(1, 0);
     stage.world.lock().host("server1").is_roots = true;
     assert_eq!(block_on(stage.up()).unwrap().failed, Vec::<String>::new());

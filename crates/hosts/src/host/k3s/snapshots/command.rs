@@ -1,8 +1,9 @@
-//! Builds `k3s etcd-snapshot` command lines for any K3s version. Pure.
+//! Builds `k3s etcd-snapshot` command lines for any K3s version. Performs no I/O.
 //!
-//! The command reads K3s's configuration file but not the unit's flags or environment, and some of
-//! what it reads there is harmful: `server` redirects it to a peer, `log` hides its result, and
-//! `etcd-s3` makes `delete` remove the copy in S3. It therefore gets a configuration file of its own.
+//! The command reads K3s's configuration file but not the unit's flags or environment, and some
+//! settings in that file are harmful: `server` redirects the command to a peer, `log` hides its
+//! result, and `etcd-s3` makes `delete` remove the copy in S3. The command therefore gets a
+//! separate configuration file.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +24,7 @@ impl SupportedFlags {
     /// Reads lines such as `--dir value, --etcd-snapshot-dir value  (db) Directory …`.
     pub(super) fn parse(help: &str) -> Self {
         let options = help.lines().map(str::trim).filter(|line| line.starts_with('-'));
-        // The description, which may mention other flags, follows two blanks.
+        // The description, which may mention other flags, follows two spaces.
         let names = options.filter_map(|line| line.split("  ").next());
         let words = names.flat_map(|names| names.split([' ', ',']));
         Self(words.filter_map(|word| word.strip_prefix("--")).map(str::to_owned).collect())
@@ -47,12 +48,14 @@ pub(super) struct Invocation {
     /// Flags for the command line. They must precede the snapshot's name.
     pub(super) flags: Vec<String>,
     pub(super) env: Vec<(String, String)>,
-    /// The text for `--config`, which may hold secrets; `None` if this version reads no such file.
+    /// The content of the `--config` file, which may hold secrets, or `None` if this version does
+    /// not support one.
     pub(super) config: Option<String>,
 }
 
 impl Invocation {
-    /// Addresses the local server with its own settings. S3 is used only if `s3` is given.
+    /// Builds an invocation that targets the local server with that server's settings. S3 is used
+    /// only if `s3` is given.
     pub(super) fn new(
         supported: &SupportedFlags,
         node: &K3sNode,

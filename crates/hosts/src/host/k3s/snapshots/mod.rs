@@ -21,13 +21,13 @@ use command::{Invocation, SupportedFlags};
 use s3::S3Settings;
 pub(crate) use standing::standing;
 
-/// How long one call of `k3s etcd-snapshot` may take, with its upload.
+/// The timeout for one `k3s etcd-snapshot` call, including its upload.
 const TIMEOUT_MS: u64 = 900_000;
 
-/// How many of the last lines of a failed call are reported.
+/// The number of trailing output lines reported for a failed call.
 const ERROR_LINES: usize = 2;
 
-/// Makes [`crate::protocol::Change::SaveK3sSnapshot`].
+/// Applies [`crate::protocol::Change::SaveK3sSnapshot`].
 pub(crate) async fn save(
     lab_root: Option<&Path>,
     node: &K3sNode,
@@ -51,7 +51,7 @@ pub(crate) async fn save(
     Ok(SavedSnapshot { s3_error, ..saved })
 }
 
-/// Makes [`crate::protocol::Change::DeleteK3sSnapshot`].
+/// Applies [`crate::protocol::Change::DeleteK3sSnapshot`].
 pub(crate) async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> HostResult<()> {
     let command = Subcommand::probe(lab_root, node, "delete").await?;
     let (succeeded, log) = command.run(name, None).await?;
@@ -70,15 +70,15 @@ struct Subcommand<'a> {
 }
 
 impl<'a> Subcommand<'a> {
-    /// Reads the server's settings and asks the binary for its flags: K3s backports flags, so its
-    /// version does not tell.
+    /// Reads the server's settings and queries the binary for its flags. K3s backports flags, so
+    /// the version does not determine them.
     async fn probe(
         lab_root: Option<&Path>,
         node: &'a K3sNode,
         name: &'static str,
     ) -> HostResult<Self> {
         let installed = settings(lab_root, node).await?;
-        // The binary unpacks itself into the data directory, even for its help.
+        // The binary unpacks itself into the data directory, even for `--help`.
         let help = ["--data-dir", &node.data_dir, "--help"].map(str::to_owned);
         let (_, help) = execute(node, name, help.into(), Vec::new()).await?;
         let supported = SupportedFlags::parse(&help);
@@ -90,7 +90,8 @@ impl<'a> Subcommand<'a> {
         Ok(Self { node, name, installed, supported })
     }
 
-    /// Runs it with `last` as its last argument; returns whether it succeeded, and its output.
+    /// Runs the subcommand with `last` as its last argument. Returns whether it succeeded, and its
+    /// output.
     async fn run(&self, last: &str, s3: Option<&S3Settings>) -> HostResult<(bool, String)> {
         let Invocation { mut flags, env, config } =
             Invocation::new(&self.supported, self.node, &self.installed, s3);
@@ -112,7 +113,7 @@ impl<'a> Subcommand<'a> {
         let ran = self.run(&format!("--name={base}"), s3).await;
         let (succeeded, log) = ran.map_err(|error| error.message)?;
         let directory = directory(self.node, &self.installed);
-        // An old K3s announces the name before it saves, and without the ending of the archive.
+        // Old K3s releases log the name before saving, and without the archive's extension.
         let paths = saved_name(&log)
             .into_iter()
             .flat_map(|name| ["", ".zip"].map(|ending| format!("{directory}/{name}{ending}")));

@@ -22,7 +22,7 @@ const RETENTION: &str = "etcd-s3-retention";
 pub(super) struct S3Settings(BTreeMap<String, String>);
 
 impl S3Settings {
-    /// Returns the server's settings; `None` if it does not use S3.
+    /// Returns the server's S3 settings, or `None` if it does not use S3.
     pub(super) fn of(installed: &Installed) -> Option<Self> {
         let names = installed.settings.keys().filter(|name| is_s3_setting(name));
         let pairs = names.filter_map(|name| Some((name.clone(), installed.setting(name)?.into())));
@@ -33,7 +33,7 @@ impl S3Settings {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// Returns the same settings for our own S3 client.
+    /// Converts the settings into a configuration for our S3 client.
     pub(super) fn client_config(&self, timeout: Duration) -> S3Config {
         let get = |name: &str| self.0.get(&format!("etcd-s3-{name}")).cloned();
         let text = |name: &str| get(name).unwrap_or_default();
@@ -59,8 +59,8 @@ impl S3Settings {
 
     /// Replaces a reference to a Secret with the Secret's content.
     ///
-    /// K3s cannot be told both to use the Secret and to prune nothing: the Secret's retention wins
-    /// over the flag, and before March 2026 the flag makes K3s ignore the Secret (`GetClient` in
+    /// K3s cannot be configured to use the Secret without pruning: the Secret's retention overrides
+    /// the flag, and before March 2026 the flag makes K3s ignore the Secret (`GetClient` in
     /// `pkg/etcd/s3/s3.go`).
     pub(super) async fn resolve(mut self, node: &K3sNode) -> Result<Self, String> {
         let Some(secret) = self.0.remove(CONFIG_SECRET) else { return Ok(self) };
@@ -85,7 +85,8 @@ impl S3Settings {
                 _ => {}
             }
         }
-        // The setting takes bundles in base64, separated by blanks (`pkg/etcd/s3/config_secret.go`).
+        // The setting takes base64-encoded bundles, separated by spaces
+        // (`pkg/etcd/s3/config_secret.go`).
         if !authorities.is_empty() {
             self.0.insert(ENDPOINT_CA.to_owned(), authorities.join(" "));
         }
@@ -97,7 +98,7 @@ fn is_s3_setting(name: &str) -> bool {
     name.starts_with("etcd-s3-") && name != RETENTION
 }
 
-/// Returns an object of the namespace `kube-system`.
+/// Fetches an object from the `kube-system` namespace.
 async fn object(node: &K3sNode, kind: &str, name: &str) -> Result<Json, String> {
     let failed = |why: String| format!("cannot read the S3 settings in the {kind} {name}: {why}");
     let metadata = json!({ "name": name, "namespace": "kube-system" });

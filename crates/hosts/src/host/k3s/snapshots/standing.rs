@@ -1,4 +1,5 @@
-//! How old the newest snapshot of a K3s server is, on its disk and in S3. K3s need not be running.
+//! Reports the age of a K3s server's newest snapshot, on disk and in S3. K3s does not need to be
+//! running.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,13 +20,13 @@ use crate::protocol::error::HostResult;
 /// K3s's default for `etcd-snapshot-schedule-cron` (`pkg/cli/cmds/server.go`).
 const DEFAULT_SCHEDULE: &str = "0 */12 * * *";
 
-/// How long a snapshot or its upload may be late before that is reported.
+/// The grace period before a late snapshot or upload is reported, in seconds.
 const GRACE_S: u64 = 600;
 
-/// How long listing the bucket may take. Somebody is waiting for `status`.
+/// The timeout for listing the bucket. It is short because a user is waiting for `status`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// To [`crate::protocol::Measure::K3sSnapshots`].
+/// Handles [`crate::protocol::Measure::K3sSnapshots`].
 pub(crate) async fn standing(
     lab_root: Option<&Path>,
     node: &K3sNode,
@@ -88,14 +89,14 @@ fn local_standing(
 fn add_uploads(standing: &mut SnapshotStanding, uploaded: &[SnapshotName], now_s: u64) {
     let own = uploaded.iter().filter(|name| name.is_of_node(&standing.node));
     standing.uploaded_unix_s = own.map(|name| name.unix_s).max();
-    // K3s prunes S3 across all servers, so a newer snapshot of another server is as good.
+    // K3s prunes S3 across all servers, so a newer snapshot from another server also counts.
     let is_missing = |last: u64| {
         now_s > last.saturating_add(GRACE_S) && uploaded.iter().all(|name| name.unix_s < last)
     };
     standing.not_in_s3 = standing
         .last_unix_s
         .is_some_and(is_missing)
-        .then(|| "K3s has not uploaded it; its log has the reason".to_owned());
+        .then(|| "K3s has not uploaded it; see the K3s log for the reason".to_owned());
 }
 
 async fn list_bucket(
@@ -104,7 +105,7 @@ async fn list_bucket(
     installed: &Installed,
 ) -> Result<Vec<SnapshotName>, String> {
     let config = s3.resolve(node).await?.client_config(LIST_TIMEOUT);
-    // The service may have a proxy in its environment, which this process lacks.
+    // The service's environment may configure a proxy that this process does not have.
     let variable = if config.insecure { "HTTP_PROXY=" } else { "HTTPS_PROXY=" };
     let proxy = installed.environment.1.lines().find_map(|line| {
         let (name, value) =
