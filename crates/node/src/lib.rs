@@ -1,5 +1,5 @@
-//! What runs on a host for good: [`node`], server and agent, and [`etcd`], the same store alone
-//! under etcd's own command line.
+//! The long-running services on a host: [`node`], the server and agent, and [`etcd`], the same
+//! store run stand-alone with etcd's command line.
 
 pub mod etcd;
 pub mod node;

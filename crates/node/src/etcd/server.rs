@@ -1,4 +1,5 @@
-//! A stand-alone member, from its configuration to serving clients and back to a clean stop.
+//! Runs a stand-alone member: startup from its configuration, serving clients, and graceful
+//! shutdown.
 
 use std::io;
 use std::sync::Arc;
@@ -31,13 +32,13 @@ use crate::store::fs::remove_dir_all;
 use crate::store::state::State;
 use crate::store::types::{ClusterId, MemberId, MemberRecord};
 
-/// How often the way to readiness is looked at.
+/// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a member that joins tries to find the others, as etcd does not say.
+/// The number of attempts that a joining member makes to reach its peers. etcd specifies no value.
 const JOIN_ROUNDS: u32 = 30;
 
-/// A stand-alone member that runs.
+/// A running stand-alone member.
 pub struct Server {
     config: Config,
     data: DataDir,
@@ -49,13 +50,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a member: as the one it was, of a new cluster, or by joining one. Returns when it
-    /// listens; [`Self::ready`] waits until it serves.
+    /// Starts a member from its existing data, as part of a new cluster, or by joining one. Returns
+    /// once it is listening; [`Self::ready`] waits until it serves requests.
     ///
     /// # Errors
-    /// What stands in the way, as etcd would say it where it has words.
+    /// Fails if the member cannot start. Messages match etcd's where it has an equivalent.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Failure>> {
-        // Boxed, so that it is compiled here and not by who awaits it.
+        // Boxed so that the future is compiled in this crate rather than in the caller's.
         Box::pin(Self::begin(config))
     }
 
@@ -117,15 +118,16 @@ impl Server {
         Ok(server)
     }
 
-    /// Waits until it is a member that sees a leader and whose URLs the cluster knows.
+    /// Waits until the member sees a leader and has published its URLs to the cluster.
     ///
     /// # Errors
-    /// It was removed, or its consensus stopped.
+    /// Fails if the member was removed or its consensus stopped.
     pub async fn ready(&self) -> Result<(), Failure> {
         loop {
             self.check_alive()?;
             let status = self.consensus.status().borrow().clone();
-            // A voter to be serves nothing yet; a learner that stays one serves what learners serve.
+            // A pending voter serves nothing yet. A permanent learner serves the requests that
+            // learners support.
             let has_place = !status.voters_to_be.contains(&status.id);
             let own = self.state.member(self.identity.member);
             let is_published = own.is_some_and(|own| own.client_urls == self.config.client_urls);
@@ -149,7 +151,7 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until the member ends for good, and says why.
+    /// Waits until the member stops permanently, and returns the reason.
     pub async fn ended(&self) -> Failure {
         let mut status = self.consensus.status();
         loop {
@@ -162,7 +164,7 @@ impl Server {
         }
     }
 
-    /// Hands leadership over, ends what is under way and leaves everything on disk.
+    /// Transfers leadership, finishes in-flight work and flushes everything to disk.
     pub async fn stop(self) {
         self.consensus.resign().await;
         self.stop.cancel();
@@ -191,7 +193,7 @@ impl Server {
         });
     }
 
-    /// Opens the client API.
+    /// Starts serving the client API.
     async fn open(
         &self,
         tls: Option<Arc<ServerConfig>>,
@@ -235,7 +237,7 @@ impl Server {
     }
 }
 
-/// Who the member is: by its data, else by its configuration and its peers.
+/// Determines the member's identity from its data, or else from its configuration and its peers.
 async fn find_self(
     config: &Config,
     data: &DataDir,
@@ -255,7 +257,8 @@ async fn find_self(
     Ok(identity)
 }
 
-/// A member of a new cluster: numbers follow from the configuration, which is the same on all.
+/// Returns the identity of a member of a new cluster. The IDs are derived from the configuration,
+/// which is the same on all members.
 pub(super) fn begin(config: &Config) -> Identity {
     let record = |(name, urls): (&String, &Vec<String>)| MemberRecord {
         id: ids::member(urls, &config.cluster_token),
@@ -269,7 +272,7 @@ pub(super) fn begin(config: &Config) -> Identity {
     Identity::new(ids::cluster(&members), member, initial)
 }
 
-/// A member that lost its data must not begin its cluster again beside the others.
+/// Prevents a member that lost its data from bootstrapping its cluster a second time.
 async fn check_not_bootstrapped(
     config: &Config,
     member: MemberId,
@@ -291,16 +294,17 @@ async fn check_not_bootstrapped(
     Ok(())
 }
 
-/// A member that was added to a cluster: its peers know its number by its URLs.
+/// Returns the identity of a member that was added to a cluster, by looking up its URLs at its
+/// peers.
 async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<Identity, Failure> {
     let others = others(config);
     if others.is_empty() {
-        return Err(bad("--initial-cluster names nobody else to join".to_owned()));
+        return Err(bad("--initial-cluster lists no other member to join".to_owned()));
     }
     for _ in 0..JOIN_ROUNDS {
         let answers = ask(&others, tls).await;
         let Some(about) = answers.choose(&mut rand::rng()) else {
-            tracing::warn!("no peer answers yet");
+            tracing::warn!("no peer responds yet");
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
@@ -313,7 +317,7 @@ async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<Identity, Failur
     ))
 }
 
-/// Finds this member among those that a peer tells of.
+/// Finds this member in the member list that a peer reported.
 fn fit(config: &Config, about: &About) -> Result<Identity, Failure> {
     let refuse =
         |why: String| Failure::new(ExitCode::Refused, format!("error validating peerURLs: {why}"));
@@ -349,13 +353,13 @@ fn fit(config: &Config, about: &About) -> Result<Identity, Failure> {
     Ok(Identity::new(about.cluster, own.id, Vec::new()))
 }
 
-/// The peer URLs of the others.
+/// Returns the peer URLs of the other members.
 fn others(config: &Config) -> Vec<Url> {
     let urls = config.initial.iter().filter(|(name, _)| **name != config.name);
     urls.flat_map(|(_, urls)| urls).filter_map(|url| Url::parse(url).ok()).collect()
 }
 
-/// What each of the peers that answer tells.
+/// Fetches the cluster information from each peer that responds.
 async fn ask(peers: &[Url], tls: Option<&PeerTls>) -> Vec<About> {
     let asked =
         peers.iter().map(|url| async move { who_is_there(&url.authority(), tls).await.ok() });
@@ -395,7 +399,8 @@ fn record(config: &Config, id: MemberId) -> MemberRecord {
     }
 }
 
-/// Makes this member the only one, with what it holds. Its data of before is kept beside.
+/// Makes this member the only one, preserving its state. The previous data directory is kept as a
+/// backup.
 fn force_new_cluster(config: &Config, data: &DataDir, identity: &Identity) -> io::Result<()> {
     let cluster: ClusterId = identity.cluster;
     let loaded = reset::load(Source::Data(&data.member(), cluster))?;
@@ -408,7 +413,7 @@ fn force_new_cluster(config: &Config, data: &DataDir, identity: &Identity) -> io
     let aside = config.data_dir.join(format!("member.before-{}", unix_now()));
     std::fs::rename(data.member(), &aside)?;
     std::fs::rename(&made, data.member())?;
-    tracing::warn!(kept = %aside.display(), "forced a new cluster of this member alone");
+    tracing::warn!(kept = %aside.display(), "forced a new cluster with only this member");
     Ok(())
 }
 
@@ -422,7 +427,7 @@ fn bad(why: String) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }
 
-/// A failure of the start, with its causes.
+/// Converts a startup error and its causes into a `Failure`.
 fn broken(error: &dyn std::error::Error) -> Failure {
     Failure::new(ExitCode::Error, chain(error))
 }

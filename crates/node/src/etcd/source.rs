@@ -1,5 +1,5 @@
-//! Where values come from: the command line wins over the environment, and a file stands alone, as in
-//! etcd. Pure but for the file.
+//! Collects flag values. As in etcd, the command line overrides the environment, and a
+//! configuration file replaces both. The only I/O is reading that file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,47 +9,47 @@ use super::flags::{FLAGS, Flag, Kind, Use, find};
 use crate::error::{ExitCode, Failure};
 use crate::yaml::{self, Node, Value};
 
-/// Where a value was given.
+/// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// On the command line.
+    /// The command line.
     Line,
-    /// In this variable.
+    /// This environment variable.
     Variable(String),
-    /// In this place of a file.
+    /// This position in a file.
     File(String),
 }
 
-/// A value, and where it was given.
+/// A value and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given {
     /// The value.
     pub text: String,
-    /// Where.
+    /// The source of the value.
     pub origin: Origin,
 }
 
-/// What was given, by flag.
+/// The values that were set, by flag.
 #[derive(Clone, Debug, Default)]
 pub struct Values {
     given: BTreeMap<&'static str, Given>,
-    /// What to tell whoever started the member.
+    /// Warnings for the user who started the member.
     pub warnings: Vec<String>,
 }
 
 impl Values {
-    /// The value of a flag: what was given, or etcd's default.
+    /// Returns the value of a flag, or etcd's default if it is unset.
     pub fn text(&self, name: &str) -> &str {
         let default = || find(name).map_or("", |flag| flag.default);
         self.given.get(name).map_or_else(default, |given| given.text.as_str())
     }
 
-    /// Whether the flag was given.
+    /// Returns whether the flag was set.
     pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// A failure about what was given for a flag, with its place.
+    /// Creates an error about a flag's value, including its source.
     pub fn bad(&self, name: &str, why: impl fmt::Display) -> Failure {
         let place = match self.given.get(name).map(|given| &given.origin) {
             Some(Origin::Variable(variable)) => format!("{variable}: "),
@@ -59,31 +59,31 @@ impl Values {
         Failure::new(ExitCode::BadInput, format!("{place}--{name}: {why}"))
     }
 
-    /// A flag that is `true` or `false`.
+    /// Returns a boolean flag.
     ///
     /// # Errors
-    /// It is neither.
+    /// Fails if the value is not a boolean.
     pub fn flag(&self, name: &str) -> Result<bool, Failure> {
         boolean(self.text(name))
             .ok_or_else(|| self.bad(name, format!("`{}` is not a boolean", self.text(name))))
     }
 
-    /// A number.
+    /// Returns a numeric flag.
     ///
     /// # Errors
-    /// It is none.
+    /// Fails if the value is not a number.
     pub fn number(&self, name: &str) -> Result<u64, Failure> {
         let text = self.text(name);
         text.parse().map_err(|_| self.bad(name, format!("`{text}` is not a number")))
     }
 
-    /// A comma-separated list.
+    /// Returns the items of a comma-separated flag.
     pub fn list(&self, name: &str) -> Vec<String> {
         let parts = self.text(name).split(',').map(str::trim);
         parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
     }
 
-    /// A path, if there is one.
+    /// Returns a path flag, or `None` if it is empty.
     pub fn path(&self, name: &str) -> Option<PathBuf> {
         Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
@@ -92,7 +92,7 @@ impl Values {
         self.given.insert(flag.name, Given { text, origin });
     }
 
-    /// Refuses what is not served and warns of what has no effect.
+    /// Rejects unsupported flags, and warns about those that have no effect.
     fn judge(mut self) -> Result<Self, Failure> {
         for (name, given) in &self.given {
             let Some(flag) = find(name) else { continue };
@@ -100,7 +100,7 @@ impl Values {
                 || boolean(&given.text).is_some_and(|given| boolean(flag.default) == Some(given));
             match flag.used {
                 Use::Refused if !is_default && !given.text.is_empty() => {
-                    let why = format!("`{}` is not served. {}", given.text, flag.help);
+                    let why = format!("`{}` is not supported. {}", given.text, flag.help);
                     return Err(self.bad(name, why));
                 }
                 Use::Idle if !is_default => {
@@ -113,7 +113,7 @@ impl Values {
     }
 }
 
-/// Go's booleans.
+/// Parses a boolean as Go does.
 fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -122,11 +122,11 @@ fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Collects all values. `variables` are those of the environment.
+/// Collects all values. `variables` is the environment.
 ///
 /// # Errors
-/// A flag that is not etcd's, a flag without its value, a file that cannot be read or is wrong, and
-/// what is not served.
+/// Fails on an unknown or unsupported flag, a flag without its value, or an unreadable or invalid
+/// file.
 pub fn gather(
     arguments: &[String],
     variables: impl Iterator<Item = (String, String)>,
@@ -157,7 +157,7 @@ pub fn gather(
     values.judge()
 }
 
-/// Flags as Go reads them: one dash or two, `--flag value` or `--flag=value`.
+/// Parses flags as Go does: with one dash or two, as `--flag value` or `--flag=value`.
 fn command_line(arguments: &[String]) -> Result<Values, Failure> {
     let mut values = Values::default();
     let mut rest = arguments.iter();
@@ -204,7 +204,7 @@ fn unknown(name: &str) -> Failure {
     }
 }
 
-/// Security as a file groups it, and how its keys are called on the command line.
+/// The security sections of a configuration file, with the flag prefix of their keys.
 const SECTIONS: [(&str, &str); 2] =
     [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
@@ -227,7 +227,7 @@ fn from_file(path: &Path) -> Result<Values, Failure> {
         if let Some((_, prefix)) = SECTIONS.iter().find(|(section, _)| *section == &*entry.key) {
             for inner in entry.value.expect_map(&entry.key).map_err(found)? {
                 let name = match (&*inner.key, *prefix) {
-                    // As etcd's file calls what its command line calls otherwise.
+                    // These keys have different names in etcd's file than on its command line.
                     ("client-cert-auth", "peer-") => "peer-client-cert-auth".to_owned(),
                     ("allowed-cn", "peer-") => "peer-cert-allowed-cn".to_owned(),
                     ("allowed-hostname", "peer-") => "peer-cert-allowed-hostname".to_owned(),
@@ -259,12 +259,12 @@ fn take(values: &mut Values, name: &str, node: &Node) -> Result<(), yaml::Findin
         Value::Float(value) => value.to_string(),
         Value::Seq(items) if flag.kind == Kind::List => {
             let texts = items.iter().map(|item| {
-                item.as_str().ok_or_else(|| item.finding(format!("`{name}` is a list of strings")))
+                item.as_str().ok_or_else(|| item.finding(format!("`{name}` must be a list of strings")))
             });
             texts.collect::<Result<Vec<_>, _>>()?.join(",")
         }
         Value::Seq(_) | Value::Map(_) => {
-            return Err(node.finding(format!("`{name}` is one value, found {}", node.kind())));
+            return Err(node.finding(format!("`{name}` must be a single value, found {}", node.kind())));
         }
     };
     values.put(flag, text, Origin::File(node.mark.to_string()));

@@ -1,4 +1,4 @@
-//! Flags, files and variables; what they mean together; numbers as etcd makes them.
+//! Tests for flags, files and environment variables, their combination, and etcd-compatible IDs.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn config(arguments: &[&str]) -> Result<Config, String> {
 
 #[test]
 fn numbers_are_those_of_etcd() {
-    // What every etcd without flags has.
+    // The IDs of an etcd started without flags.
     let member = ids::member(&["http://localhost:2380".to_owned()], "etcd-cluster");
     assert_eq!(member, 0x8e9e_05c5_2164_694d);
     assert_eq!(ids::cluster(&[member]), 0xcdf8_1819_4e3a_8c32);
@@ -69,7 +69,7 @@ fn what_is_not_known_is_refused_or_warned_about() {
     );
     assert_eq!(refused(&["--name"]), "error: flag needs an argument: -name");
     assert_eq!(refused(&["serve"]), "error: 'serve' is not a valid flag");
-    assert!(refused(&["--discovery-srv", "x.org"]).contains("`x.org` is not served"));
+    assert!(refused(&["--discovery-srv", "x.org"]).contains("`x.org` is not supported"));
     let given = values(
         &[
             "--experimental-frobnicate",
@@ -85,8 +85,9 @@ fn what_is_not_known_is_refused_or_warned_about() {
         [
             "unrecognized environment variable ETCD_UNSUPPORTED_ARCH",
             "--experimental-frobnicate is not known and has no effect",
-            "--compact-hash-check-time has no effect: Every member checks what it reads",
-            "--max-wals has no effect: Segments of the log go when nobody needs them",
+            "--compact-hash-check-time has no effect: Each member always verifies the \
+                 data that it reads",
+            "--max-wals has no effect: Log segments are deleted when no longer needed",
         ]
     );
 }
@@ -170,7 +171,7 @@ fn members_must_agree_with_what_is_advertised() {
         bad(&["--name=a", "--initial-cluster", three]),
         "--initial-cluster: has a=http://127.0.0.1:1 but --initial-advertise-peer-urls=http://localhost:2380"
     );
-    assert!(bad(&["--initial-cluster=a=http://x:1,b=http://x:1"]).contains("is there twice"));
+    assert!(bad(&["--initial-cluster=a=http://x:1,b=http://x:1"]).contains("is listed twice"));
     assert!(bad(&["--initial-cluster-state=old"]).contains("expected `new` or `existing`"));
 }
 
@@ -246,7 +247,7 @@ fn options_of_tokens_are_read_as_etcd_reads_them() {
         ("jtw", "`jtw` is not `simple` or `jwt`"),
         ("jwt,ttl", "`ttl` is not name=value"),
         ("jwt,priv-key=a=b", "`priv-key=a=b` is not name=value"),
-        ("jwt,ttl=1m,ttl=2m", "`ttl` is there twice"),
+        ("jwt,ttl=1m,ttl=2m", "`ttl` is given twice"),
         ("jwt", "auth: invalid auth signature method: give sign-method="),
         ("jwt,sign-method=RS1", "`RS1` is not one of HS256, "),
         ("jwt,sign-method=EdDSA", "unsupported signing method: EdDSA"),

@@ -1,5 +1,6 @@
-//! `--auth-token`: what users get for their passwords, in etcd's form `jwt,pub-key=FILE,…`
-//! (`server/auth/store.go`, `options.go`). Pure: the keys are read when the member starts.
+//! `--auth-token`: the tokens that users receive when they log in, in etcd's syntax
+//! `jwt,pub-key=FILE,…` (`server/auth/store.go`, `options.go`). Parsing performs no I/O; the keys
+//! are read when the member starts.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,25 +12,25 @@ use crate::error::{ExitCode, Failure};
 use crate::rpc::Tokens;
 use crate::rpc::jwt::{Jwt, JwtOptions, Method};
 
-/// How long a token of JWT holds when nothing is said (etcd's `DefaultTTL`).
+/// The default lifetime of a JWT (etcd's `DefaultTTL`).
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
-/// What the options of `jwt` are called.
+/// The names of the `jwt` options.
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 
-/// What is given out.
+/// The kind of token that is issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthToken {
     /// `simple`.
     Simple,
-    /// `jwt`, and options that are not known.
+    /// `jwt`, with the names of any unknown options.
     Jwt(JwtOptions, Vec<String>),
-    /// Nothing was named: nobody logs in with a password.
+    /// No token type was given, so password login is disabled.
     Nothing,
 }
 
 impl AuthToken {
-    /// Reads the flag's value. The error begins with etcd's words.
+    /// Parses the flag's value. Errors start with etcd's message.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let bad = |why: String| format!("auth: invalid auth options: {why}");
         let mut parts = text.split(',');
@@ -39,7 +40,7 @@ impl AuthToken {
             let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
             let (name, value) = pair.ok_or_else(|| bad(format!("`{part}` is not name=value")))?;
             if options.insert(name, value).is_some() {
-                return Err(bad(format!("`{name}` is there twice")));
+                return Err(bad(format!("`{name}` is given twice")));
             }
         }
         match kind {
@@ -50,7 +51,7 @@ impl AuthToken {
         }
     }
 
-    /// Reads the keys, if there are any.
+    /// Creates the token provider, reading any keys.
     pub(super) fn open(&self) -> Result<Tokens, Failure> {
         let (options, unknown) = match self {
             Self::Simple => return Ok(Tokens::Simple),
@@ -63,7 +64,7 @@ impl AuthToken {
         let jwt = Jwt::open(options)
             .map_err(|error| Failure::new(ExitCode::BadInput, format!("--auth-token: {error}")))?;
         if jwt.only_checks() {
-            tracing::info!("tokens are checked only: without priv-key nobody logs in here");
+            tracing::info!("tokens are only verified: without priv-key, users cannot log in on this member");
         }
         Ok(Tokens::Signed(Arc::new(jwt)))
     }
@@ -86,7 +87,7 @@ fn jwt(options: &BTreeMap<&str, &str>) -> Result<AuthToken, String> {
     };
     let ttl = given("ttl").map_or(Ok(TTL_DEFAULT), duration::parse)?;
     if ttl.is_zero() {
-        return Err("ttl must be above 0: every token would have ended when it is made".to_owned());
+        return Err("ttl must be above 0: every token would expire immediately".to_owned());
     }
     let path = |name: &str| given(name).map(PathBuf::from);
     let unknown = options.keys().filter(|name| !OPTIONS.contains(name));

@@ -1,14 +1,14 @@
-//! URLs of members as etcd takes them: a scheme, a host and a port, and no more
-//! (etcd `client/pkg/types/urls.go`, `server/embed/config.go`).
+//! Member URLs as etcd accepts them: only a scheme, a host and a port (etcd
+//! `client/pkg/types/urls.go`, `server/embed/config.go`).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// A URL of a member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
-    /// As it was given.
+    /// The URL as it was given.
     pub text: String,
-    /// Whether it is https.
+    /// Whether the scheme is https.
     pub tls: bool,
     /// The host without brackets.
     pub host: String,
@@ -17,10 +17,10 @@ pub struct Url {
 }
 
 impl Url {
-    /// Reads a URL.
+    /// Parses a URL.
     ///
     /// # Errors
-    /// What is wrong with it, in etcd's words where it has some.
+    /// Fails if the URL is invalid, with etcd's message where it has one.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (scheme, rest) = text
             .split_once("://")
@@ -28,7 +28,7 @@ impl Url {
         let tls = match scheme {
             "http" => false,
             "https" => true,
-            "unix" | "unixs" => return Err(format!("sockets of files are not served: {text}")),
+            "unix" | "unixs" => return Err(format!("Unix sockets are not supported: {text}")),
             _ => return Err(format!("URL scheme must be http or https: {text}")),
         };
         let (address, path) = match rest.split_once('/') {
@@ -48,7 +48,7 @@ impl Url {
         Ok(Self { text: format!("{scheme}://{address}"), tls, host: bare.to_owned(), port })
     }
 
-    /// `host:port`, as a peer is dialled.
+    /// Returns `host:port`, for dialing a peer.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -57,20 +57,20 @@ impl Url {
         }
     }
 
-    /// Reads a list of URLs; they come back sorted, as etcd sorts them.
+    /// Parses a list of URLs and sorts them as etcd does.
     ///
     /// # Errors
-    /// One of them is wrong.
+    /// Fails if any URL is invalid.
     pub fn parse_all(texts: &[String]) -> Result<Vec<Self>, String> {
         let mut urls = texts.iter().map(|text| Self::parse(text)).collect::<Result<Vec<_>, _>>()?;
         urls.sort();
         Ok(urls)
     }
 
-    /// Where to listen for it.
+    /// Returns the socket address to listen on.
     ///
     /// # Errors
-    /// The host is a name other than `localhost`.
+    /// Fails if the host is a name other than `localhost`.
     pub fn bind(&self) -> Result<SocketAddr, String> {
         let ip = match self.host.as_str() {
             "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -82,7 +82,7 @@ impl Url {
     }
 }
 
-/// The texts of URLs.
+/// Returns the URLs as strings.
 pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(|url| url.text.clone()).collect()
 }

@@ -1,7 +1,6 @@
-//! The token that admits agents alone. The cluster keeps its hash, each server a file of it; both follow
-//! what a server is started with, when that is another than at its last start. A server that only
-//! starts again changes nothing, so while a new token goes from server to server none brings back
-//! the old one.
+//! The agent-only token. The cluster stores its hash, and each server stores it in a file. Both are
+//! updated only when a server starts with a different token than at its last start. A plain restart
+//! changes nothing, so no server reverts to the old token while a new one is rolled out.
 
 use super::config::ServerConfig;
 use super::context::Context;
@@ -10,7 +9,8 @@ use super::records::Settings;
 use super::secrets;
 use crate::secret::Secret;
 
-/// Tells the cluster what this server is started with, then writes the file.
+/// Publishes this server's configured agent token to the cluster if it changed, then writes the
+/// file.
 pub(super) async fn tell(context: &Context, config: &ServerConfig) -> Result<(), String> {
     let wanted = config.agent_token.as_ref().map(plain);
     let last = context.keys.agent_token().map_err(|error| error.to_string())?;
@@ -35,6 +35,6 @@ async fn replace(context: &Context, wanted: Option<&Secret>) -> Result<(), Strin
     let settings = Settings { agent_secret, ..seen.clone() };
     let replaced = context.records.replace_settings(&settings, &seen).await;
     replaced.map_err(|error| error.to_string())?;
-    tracing::warn!("the token for agents was replaced");
+    tracing::warn!("the agent token was replaced");
     Ok(())
 }

@@ -1,55 +1,58 @@
-//! Which way a server starts: pure, from what is on disk and what is configured.
+//! Decides how a server starts, from its data on disk and its configuration. Performs no I/O.
 
 use super::config::ServerConfig;
 use super::identity::{Identity, Phase};
 use crate::pki::{Token, TokenError};
 
-/// What a server does first.
+/// The way in which a server starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Its data says who it is: it is that member again.
+    /// Resume as the member recorded in the data directory.
     Resume(Identity),
-    /// Begin a new cluster.
+    /// Create a new cluster.
     Bootstrap {
-        /// Neither `cluster-init` nor `server` was given: a cluster of one, worth a line in the log.
+        /// Whether neither `cluster-init` nor `server` was set. The resulting single-node cluster
+        /// is worth a log line.
         implicit: bool,
     },
     /// Join the cluster of this token.
     Join(Token),
-    /// It was removed from its cluster: set its data aside and join with a fresh number.
+    /// The server was removed from its cluster: move its data aside and join with a new member ID.
     Rejoin(Token),
 }
 
-/// Why a server does not start.
+/// The reason that a server refuses to start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartRefusal {
-    /// It was removed, and does not know where to join again.
+    /// The server was removed and has no address to rejoin.
     #[error(
         "tombstone file has been detected but --server is empty: backup and delete \
          ${{datadir}}/server/db to create a new cluster, or set --server to rejoin the cluster"
     )]
     Tombstone,
-    /// Nothing to join with.
+    /// There is no token to join with.
     #[error("token is required to join a cluster")]
     NoToken,
-    /// Both ways at once.
+    /// Both `--cluster-init` and `--server` are set.
     #[error(
-        "--cluster-init and --server are both set and there is no data to decide: take one out"
+        "--cluster-init and --server are both set and there is no data to decide between \
+             them: remove one"
     )]
     Both,
-    /// The token is not one.
+    /// The token is invalid.
     #[error("{0}")]
     Token(#[from] TokenError),
     /// The token names a CA that a new cluster cannot have.
     #[error(
-        "the token is for a cluster that exists (it has a CA hash), but this server would begin a \
-         new one: set --server to join, or give only the part of the token behind `server:`"
+        "the token is for an existing cluster (it has a CA hash), but this server would \
+             create a new one: set --server to join, or give only the part of the token after \
+             `server:`"
     )]
     Pinned,
 }
 
-/// Decides. With data on disk, cluster-init, server and token do not count (K3s's rule), except to
-/// come back after a removal.
+/// Decides how to start. As in K3s, existing data overrides `cluster-init`, `server` and `token`,
+/// except when rejoining after a removal.
 pub fn decide(
     identity: Option<Identity>,
     removed: bool,
@@ -59,7 +62,7 @@ pub fn decide(
     let token = || {
         let text = config.node.token.as_ref().ok_or(StartRefusal::NoToken)?;
         let token = Token::parse(text.expose())?;
-        // Said now, not after the server was asked.
+        // Fail now rather than after contacting the server.
         if token.ca_hash.is_none() { Err(TokenError::NoHash.into()) } else { Ok(token) }
     };
     match identity {
@@ -79,7 +82,7 @@ pub fn decide(
     }
 }
 
-/// Whether the member has yet to be told that its cluster is new.
+/// Returns whether the member still has to initialize its new cluster.
 pub fn initializes(identity: &Identity) -> bool {
     identity.phase == Phase::Bootstrapping
 }

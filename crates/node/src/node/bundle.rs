@@ -1,5 +1,5 @@
-//! What people and tools need to reach the cluster from this host: token files, a client bundle in
-//! the shape of a kubeconfig, and a file of etcdctl's variables.
+//! Writes the files that users and tools need to reach the cluster from this host: token files, a
+//! client bundle in kubeconfig format, and an environment file for etcdctl.
 
 use std::io;
 use std::os::unix::fs::symlink;
@@ -18,13 +18,13 @@ use crate::pki::{Token, files};
 use crate::secret::Secret;
 use crate::store::fs::remove_file;
 
-/// Writes the cluster's token, before anything else of the cluster is on disk.
+/// Writes the cluster token. This happens before any other cluster data is written.
 pub fn write_token(data: &DataDir, ca: &str, password: &Secret) -> io::Result<()> {
     let token = Token::full(ca, SERVER_USER, password.clone());
     files::write_private(&data.token(), format!("{}\n", token.text().expose()).as_bytes())
 }
 
-/// Writes the token that admits agents alone; without one, the cluster's does.
+/// Writes the agent-only token. If there is none, links to the cluster token instead.
 pub fn write_agent_token(data: &DataDir, ca: &str, password: Option<&Secret>) -> io::Result<()> {
     let path = data.agent_token();
     let Some(password) = password else { return link(Path::new("token"), &path) };
@@ -32,13 +32,14 @@ pub fn write_agent_token(data: &DataDir, ca: &str, password: Option<&Secret>) ->
     files::write_private(&path, format!("{}\n", token.text().expose()).as_bytes())
 }
 
-/// Forgets which token for agents was told: the next start tells its own, if it has one.
+/// Removes the agent token file, so that the next start publishes its configured agent token, if
+/// any.
 pub fn forget_agent_token(data: &DataDir) -> io::Result<()> {
     remove_file(&data.agent_token())
 }
 
-/// Writes everything else that is for people, at each start and whenever certificates are replaced:
-/// the CAs that servers are believed with.
+/// Writes the remaining user-facing files, at each start and whenever certificates are replaced.
+/// `believed` is the bundle of trusted server CAs.
 pub fn write(
     config: &ServerConfig,
     data: &DataDir,
@@ -64,7 +65,7 @@ pub fn write(
     )
 }
 
-/// `. etcdctl.env` and etcdctl works.
+/// Returns the content of `etcdctl.env`, which configures etcdctl when sourced.
 fn variables(config: &ServerConfig, data: &DataDir) -> String {
     let tree = data.tree();
     let (certificate, key) = tree.admin_paths();
@@ -82,7 +83,7 @@ fn variables(config: &ServerConfig, data: &DataDir) -> String {
     )
 }
 
-/// YAML is a superset of JSON, so this is both.
+/// Returns the kubeconfig as JSON, which is also valid YAML.
 fn kubeconfig(config: &ServerConfig, ca: &str, leaves: &Leaves) -> String {
     let data = |pem: &str| STANDARD.encode(pem);
     let endpoints: Vec<String> = vec![config.url(CLIENT_PORT)];
@@ -111,7 +112,7 @@ fn kubeconfig(config: &ServerConfig, ca: &str, leaves: &Leaves) -> String {
     format!("{document:#}\n")
 }
 
-/// Makes a symbolic link that leads to `target`, in the place of whatever is there.
+/// Creates a symbolic link to `target`, replacing any existing file.
 fn link(target: &Path, at: &Path) -> io::Result<()> {
     if std::fs::read_link(at).is_ok_and(|found| found == target) {
         return Ok(());

@@ -1,8 +1,8 @@
-//! Asks the node of this host: for the executor and for commands run on a host.
+//! A client for the node on this host, used by the executor and by commands that run on a host.
 //!
-//! A server is asked over TLS with the administrator's certificate from its data directory, and
-//! believed only when its certificate is from the CA there. An agent is asked on its loopback
-//! health port with the secret from its data directory.
+//! A server is contacted over TLS with the administrator's certificate from its data directory, and
+//! is trusted only if its certificate comes from the CA there. An agent is contacted on its
+//! loopback health port with the secret from its data directory.
 
 use std::io;
 use std::path::Path;
@@ -18,52 +18,52 @@ use crate::cluster::view::{ClusterView, DiskView};
 use crate::pki::{KeyPairPem, PkiError, Tree, files, tls};
 use crate::secret::Secret;
 
-/// How long one question may take.
+/// The timeout for one request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often readiness is asked for while waiting.
+/// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Name of the file with the secret of an agent's health endpoint, under `agent/`.
 pub(crate) const LOCAL_TOKEN_FILE: &str = "local-token";
 
-/// Why the local node could not be asked.
+/// An error from a request to the local node.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The data directory has no credentials, or they cannot be read.
     #[error("cannot read the node's credentials: {0}")]
     Credentials(#[from] io::Error),
-    /// They are there and wrong.
+    /// The credentials are invalid.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// It did not answer as it should.
+    /// The request failed or the response was invalid.
     #[error("{supervisor}: {source}")]
     Http {
-        /// Who was asked.
+        /// The address that was contacted.
         supervisor: String,
-        /// Why.
+        /// The underlying error.
         source: HttpError,
     },
-    /// It refused.
+    /// The node rejected the request.
     #[error("{supervisor} answers {status}: {message}")]
     Refused {
-        /// Who was asked.
+        /// The address that was contacted.
         supervisor: String,
         /// HTTP status.
         status: u16,
-        /// Its words.
+        /// The response body.
         message: String,
     },
 }
 
-/// What a data directory says about its member; `None` when there is no data. Needs no running
-/// node and no lock.
+/// Reads the member information from a data directory, or returns `None` if there is no data. Needs
+/// no running node and no lock.
 pub fn disk_view(data_dir: &Path) -> io::Result<Option<DiskView>> {
     DataDir::new(data_dir).view()
 }
 
-/// The cluster as the local node sees it; `None` when no node answers at `supervisor`
-/// (`address:port`, of a server's supervisor or of an agent's health endpoint).
+/// Returns the cluster as the local node sees it, or `None` if no node responds at `supervisor`
+/// (the `address:port` of a server's supervisor or an agent's health endpoint).
 pub async fn cluster_view(
     data_dir: &Path,
     supervisor: &str,
@@ -77,8 +77,8 @@ pub async fn cluster_view(
     answer.json().map(Some).map_err(|source| door.failed(source))
 }
 
-/// The local server's counters, asked on its client API at `authority` (`address:port`); `None` when
-/// nothing answers there.
+/// Fetches the local server's metrics from its client API at `authority` (`address:port`). Returns
+/// `None` if nothing responds.
 pub async fn metrics(data_dir: &Path, authority: &str) -> Result<Option<String>, ClientError> {
     let Some(door) = Door::open(data_dir, authority)? else { return Ok(None) };
     let answer = match door.ask("GET", "/metrics", &[]).await {
@@ -88,13 +88,13 @@ pub async fn metrics(data_dir: &Path, authority: &str) -> Result<Option<String>,
     door.accepted(answer).map(|answer| Some(answer.text()))
 }
 
-/// Waits until the local node is ready or `timeout` is over: then says why it is not.
+/// Waits until the local node is ready. After `timeout`, returns the reason that it is not.
 pub async fn ready(data_dir: &Path, supervisor: &str, timeout: Duration) -> Result<(), String> {
     let end = Instant::now() + timeout;
     loop {
         let reason = match cluster_view(data_dir, supervisor).await {
             Ok(Some(view)) if view.ready => return Ok(()),
-            Ok(Some(view)) => view.not_ready_reason.unwrap_or_else(|| "it gives no reason".into()),
+            Ok(Some(view)) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
             Ok(None) => format!("nothing answers at {supervisor}"),
             Err(error) => error.to_string(),
         };
@@ -105,7 +105,7 @@ pub async fn ready(data_dir: &Path, supervisor: &str, timeout: Duration) -> Resu
     }
 }
 
-/// Removes a member (number in hex) from the local node's cluster. One that is not there is fine.
+/// Removes a member (ID in hex) from the local node's cluster. A missing member is not an error.
 pub async fn remove_member(
     data_dir: &Path,
     supervisor: &str,
@@ -115,8 +115,8 @@ pub async fn remove_member(
     post(data_dir, supervisor, "/v1-k3sup/member-remove", &body).await
 }
 
-/// Lets another voter lead, if the local server does. A server of a version that does not know the
-/// question hands over when it stops: that is no error here.
+/// Transfers leadership to another voter if the local server is the leader. A server version
+/// without this endpoint is not an error, because it transfers leadership when it stops.
 pub async fn hand_over(data_dir: &Path, supervisor: &str) -> Result<(), ClientError> {
     match post(data_dir, supervisor, "/v1-k3sup/leader-hand-over", &serde_json::json!({})).await {
         Err(ClientError::Refused { status: 404, .. }) => Ok(()),
@@ -124,13 +124,13 @@ pub async fn hand_over(data_dir: &Path, supervisor: &str) -> Result<(), ClientEr
     }
 }
 
-/// Deletes a node's record, and with it the claim on its name. One that is not there is fine.
+/// Deletes a node's record, which releases its name. A missing node is not an error.
 pub async fn delete_node(data_dir: &Path, supervisor: &str, name: &str) -> Result<(), ClientError> {
     let body = serde_json::json!({ "name": name });
     post(data_dir, supervisor, "/v1-k3sup/node-delete", &body).await
 }
 
-/// Asks the server at `supervisor` for something about its snapshots; gives its answer as JSON.
+/// Sends a snapshot request to the server at `supervisor`, and returns its JSON response.
 pub async fn snapshot(
     data_dir: &Path,
     supervisor: &str,
@@ -147,13 +147,13 @@ pub async fn snapshot(
     answer.json().map_err(|source| door.failed(source))
 }
 
-/// Makes all certificates of the local node anew.
+/// Reissues all certificates of the local node.
 pub async fn rotate_certificates(data_dir: &Path, supervisor: &str) -> Result<(), ClientError> {
     let nothing = serde_json::json!({});
     post(data_dir, supervisor, "/v1-k3sup/certificate-rotate", &nothing).await
 }
 
-/// Makes `token` the cluster's, and the old one worth nothing.
+/// Makes `token` the cluster token and invalidates the old one.
 pub async fn rotate_token(
     data_dir: &Path,
     supervisor: &str,
@@ -164,7 +164,7 @@ pub async fn rotate_token(
     send("PUT", data_dir, supervisor, "/v1-k3sup/token", &body).await.map(drop)
 }
 
-/// Takes a stage of a CA roll-over on the local server, and says how far it is.
+/// Performs one stage of a CA rollover on the local server, and returns the rollover status.
 pub async fn roll_ca(
     data_dir: &Path,
     supervisor: &str,
@@ -176,7 +176,8 @@ pub async fn roll_ca(
     answer.json().map_err(failed)
 }
 
-/// The CAs of servers that are believed; a data directory of an older version has one.
+/// Reads the trusted server CAs. A data directory from an older version has a single CA instead of
+/// a bundle.
 fn believed(tree: &Tree) -> io::Result<Option<String>> {
     match files::read_private(&tree.believed_path())? {
         Some(bundle) => Ok(Some(bundle)),
@@ -209,7 +210,7 @@ async fn send(
     door.accepted(answer.map_err(|source| door.failed(source))?)
 }
 
-/// A way to the local node, with what it takes to be let in.
+/// An authenticated client for the local node.
 struct Door {
     connector: Connector,
     supervisor: String,
@@ -217,12 +218,13 @@ struct Door {
 }
 
 impl Door {
-    /// `None` when the data directory has credentials of neither a server nor an agent.
+    /// Creates a client. Returns `None` if the data directory has neither server nor agent
+    /// credentials.
     fn open(data_dir: &Path, supervisor: &str) -> Result<Option<Self>, ClientError> {
         Self::open_for(data_dir, supervisor, ASK_TIMEOUT)
     }
 
-    /// The same, where a question may take longer than usual.
+    /// Like `open`, with a custom request timeout.
     fn open_for(
         data_dir: &Path,
         supervisor: &str,

@@ -1,4 +1,4 @@
-//! A running server as its supervisor and its tasks see it.
+//! The state of a running server, shared by its supervisor and its background tasks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,47 +18,49 @@ use super::snapshots::keeper::Keeper;
 use crate::raft::api::{Consensus, RaftStatus};
 use crate::store::state::State;
 
-/// How often a server writes whom it heard of, and an agent says that it is there.
+/// The interval at which a server records the heartbeats that it received, and at which an agent
+/// sends one.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a check of readiness may wait for a quorum.
+/// The time that a readiness check waits for a quorum.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long another server may take to say how its member stands.
+/// The timeout for a status request to another server.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who was silent for so long is left out of the next heartbeat record, in seconds.
+/// The silence, in seconds, after which a node is dropped from the heartbeat record.
 const FORGET_SECONDS: u64 = 3600;
 
-/// What a server is made of.
+/// The components of a running server.
 pub struct Context {
-    /// Who it is.
+    /// The member's identity.
     pub identity: Identity,
     /// The node's name.
     pub node_name: String,
-    /// What a server that joins must have like this one: flag and value.
+    /// The flags and values that a joining server must share with this one.
     pub critical: Vec<(String, String)>,
-    /// Changes things.
+    /// The consensus module, through which all changes go.
     pub consensus: Arc<dyn Consensus>,
     /// The applied state.
     pub state: Arc<State>,
-    /// Where it is kept.
+    /// The store's on-disk data.
     pub disk: Arc<StoreDisk>,
-    /// Nodes, heartbeats and settings in it.
+    /// The node, heartbeat and settings records in the state.
     pub records: Records,
-    /// The CAs, to sign and to hand to servers that join, and the server's certificates.
+    /// The CAs, which sign certificates and are given to joining servers, and the server's own
+    /// certificates.
     pub keys: Arc<Keys>,
-    /// Asks other servers' supervisors.
+    /// The client for other servers' supervisors.
     pub peers: Connector,
-    /// Slows down guesses.
+    /// Rate-limits attempts to guess secrets.
     pub guard: Guard,
-    /// Takes and keeps snapshots, if this server does.
+    /// The snapshot manager, if this server has one.
     pub snapshots: Option<Arc<Keeper>>,
     heard: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Context {
-    /// Puts a server together.
+    /// Assembles a server's context.
     pub fn new(
         identity: Identity,
         node_name: String,
@@ -84,12 +86,12 @@ impl Context {
         })
     }
 
-    /// With somebody who takes and keeps snapshots.
+    /// Adds the snapshot manager.
     pub fn with_snapshots(self, keeper: Arc<Keeper>) -> Self {
         Self { snapshots: Some(keeper), ..self }
     }
 
-    /// Notes that a node is there.
+    /// Records a heartbeat from a node.
     pub fn heard_of(&self, name: &str) {
         self.heard.lock().insert(name.to_owned(), unix_now());
     }
@@ -99,7 +101,7 @@ impl Context {
         self.heard.lock().remove(name);
     }
 
-    /// Whom this server heard of, itself now.
+    /// Records this server's own heartbeat, and returns all recent heartbeats that it received.
     pub fn take_pulse(&self) -> BTreeMap<String, u64> {
         let now = unix_now();
         let mut heard = self.heard.lock();
@@ -108,8 +110,8 @@ impl Context {
         heard.clone()
     }
 
-    /// Takes over what all servers wrote, itself before it was restarted too, so that agents do not
-    /// look dead until they are heard again.
+    /// Merges the heartbeats recorded by all servers, including this one before its restart, so
+    /// that agents do not appear dead until their next heartbeat.
     pub fn remember(&self) {
         let known = self.records.heartbeats();
         let mut heard = self.heard.lock();
@@ -119,8 +121,8 @@ impl Context {
         }
     }
 
-    /// The name of the node that the record of a member says, or what stands before the last `-`
-    /// of its name.
+    /// Returns the name of a member's node: from the node records, or else the member name up to
+    /// its last `-`.
     pub fn node_of_member(&self, id: u64, member_name: &str) -> String {
         let hex = format!("{id:x}");
         let nodes = self.records.nodes();
@@ -131,20 +133,20 @@ impl Context {
         )
     }
 
-    /// Whether this server may serve: a voter, with a leader that a quorum acknowledges, and
-    /// caught up with it. The error says why not.
+    /// Checks that this server is ready: it is a voter, has a leader that a quorum acknowledges,
+    /// and has caught up. The error gives the reason.
     pub async fn ready(&self) -> Result<(), String> {
         let status = self.consensus.status().borrow().clone();
         standing(&status)?;
         match timeout(READY_TIMEOUT, self.consensus.read_barrier()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(format!("etcdserver: {error}")),
-            Err(_) => Err("no quorum answers".to_owned()),
+            Err(_) => Err("no quorum responds".to_owned()),
         }
     }
 }
 
-/// What the member's own status says against its being ready.
+/// Checks the member's local Raft status for reasons that it is not ready.
 fn standing(status: &RaftStatus) -> Result<(), String> {
     if status.removed {
         return Err("this server was removed from the cluster".to_owned());
@@ -160,7 +162,8 @@ fn standing(status: &RaftStatus) -> Result<(), String> {
     Ok(())
 }
 
-/// The address as a source of requests: an IPv4 address whichever socket it came through.
+/// Canonicalizes a request's source address, so that an IPv4 address is the same on any socket
+/// type.
 pub(crate) fn canonical(address: IpAddr) -> IpAddr {
     address.to_canonical()
 }

@@ -1,4 +1,4 @@
-//! The member's files, as the Maintenance service asks for them.
+//! The member's on-disk data, as exposed to the Maintenance service.
 
 use std::fs::File;
 use std::io;
@@ -16,11 +16,11 @@ use crate::store::fs::create_private_file;
 use crate::store::state::State;
 use crate::store::types::{ClusterId, MemberId};
 
-/// A member's files: those under the store's directory.
+/// A member's files under the store directory.
 pub struct StoreDisk {
     /// The directory.
     pub dir: PathBuf,
-    /// Whose state it is.
+    /// The cluster ID.
     pub cluster: ClusterId,
     /// The state that a snapshot is taken of.
     pub state: Arc<State>,
@@ -29,7 +29,7 @@ pub struct StoreDisk {
 }
 
 impl Disk for StoreDisk {
-    /// As etcd: of the database, without the log.
+    /// Returns the size of the database without the log, as etcd does.
     fn size(&self) -> Option<u64> {
         size(&self.dir.join(CHECKPOINT)).ok()
     }
@@ -38,12 +38,12 @@ impl Disk for StoreDisk {
         Box::pin(async { self.checkpoint.defragment().await.map_err(io::Error::other) })
     }
 
-    /// As etcd: its database, which etcd's own tools read.
+    /// Returns a snapshot in etcd's database format, which etcd's own tools can read.
     fn snapshot(&self) -> BoxFuture<'_, io::Result<File>> {
         let (dir, cluster, state) = (self.dir.clone(), self.cluster, Arc::clone(&self.state));
         Box::pin(async move {
             let taken = tokio::task::spawn_blocking(move || {
-                // In a directory of its own, so that it goes away however this ends.
+                // Use a temporary directory, so that the file is removed on every exit path.
                 let directory = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(dir)?;
                 let path = directory.path().join("snapshot");
                 database::write(create_private_file(&path)?, cluster, &state.dump())?;
@@ -54,7 +54,7 @@ impl Disk for StoreDisk {
     }
 }
 
-/// Feeds the histograms of the disk, and counts what passes between the member and its peers.
+/// Returns the observers that feed the disk histograms and count peer traffic.
 pub(crate) fn observers(metrics: &Metrics, member: MemberId) -> prometheus::Result<Observers> {
     let into = |histogram: &prometheus::Histogram| -> Option<Observer> {
         let histogram = histogram.clone();
@@ -68,7 +68,8 @@ pub(crate) fn observers(metrics: &Metrics, member: MemberId) -> prometheus::Resu
     })
 }
 
-/// Bytes of all files under `dir`. Files that go away meanwhile do not count.
+/// Returns the total size of the files under `dir`. Files that disappear during the scan are
+/// ignored.
 fn size(dir: &Path) -> io::Result<u64> {
     let mut total = 0;
     for entry in std::fs::read_dir(dir)? {

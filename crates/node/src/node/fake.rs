@@ -1,4 +1,4 @@
-//! A cluster of one for tests: what is proposed is applied at once.
+//! A single-member cluster for tests, which applies proposals immediately.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::secret::Secret;
 use crate::store::state::State;
 use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 
-/// Consensus without anybody to agree with.
+/// A fake consensus for a single member.
 pub(crate) struct Alone {
     state: Arc<State>,
     index: AtomicU64,
@@ -94,14 +94,14 @@ impl Consensus for Alone {
     }
 }
 
-/// A server of a cluster of one, with its certificates and tokens.
+/// A server of a single-member cluster, with its certificates and token.
 pub(crate) struct Lone {
     pub(crate) context: Arc<Context>,
     pub(crate) leaves: Leaves,
     pub(crate) token: Token,
 }
 
-/// Makes one whose files are in `directory` and whose secrets are `s3cret` and `ag3nt`.
+/// Creates a server with its files in `directory` and the secrets `s3cret` and `ag3nt`.
 pub(crate) async fn lone(directory: &Path) -> Lone {
     let identity = Identity {
         cluster_id: 0xc1,

@@ -1,5 +1,5 @@
-//! The fence of this host: read at start, and written when this node learns that its data is of a
-//! cluster that another one took the place of.
+//! This host's fence file. It is read at startup, and written when the node learns that its cluster
+//! has been superseded.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use crate::error::{ExitCode, Failure};
 use crate::pki::files;
 use crate::store::types::ClusterId;
 
-/// The fence on disk, if there is one.
+/// Reads the fence, if there is one.
 ///
 /// # Errors
-/// It cannot be read: it counts as closed.
+/// Fails if the file is unreadable, in which case the fence counts as closed.
 pub fn read(data: &DataDir) -> io::Result<Option<Fence>> {
     let path = data.path().join(FENCE);
     let Some(text) = files::read_private(&path)? else { return Ok(None) };
@@ -22,18 +22,18 @@ pub fn read(data: &DataDir) -> io::Result<Option<Fence>> {
     })
 }
 
-/// Writes the fence; durable.
+/// Writes the fence durably.
 pub fn write(data: &DataDir, fence: &Fence) -> io::Result<()> {
     files::private_directory(&data.path().join("server"))?;
     let text = serde_json::to_vec_pretty(fence).map_err(io::Error::other)?;
     files::write_private(&data.path().join(FENCE), &text)
 }
 
-/// Refuses a start behind a closed fence.
+/// Refuses to start if the fence is closed.
 pub fn check(data: &DataDir) -> Result<(), Failure> {
     let path = data.path().join(FENCE);
     let fence = read(data).map_err(|error| {
-        Failure::new(ExitCode::Refused, format!("this server is fenced, but by what: {error}"))
+        Failure::new(ExitCode::Refused, format!("this server is fenced, but its fence file cannot be read: {error}"))
             .hint("run the restore again, or `k3sup-rs restore --rollback`")
     })?;
     match fence {
@@ -47,7 +47,7 @@ pub fn check(data: &DataDir) -> Result<(), Failure> {
                 path.display()
             ),
         )
-        .hint(format!("from the control machine: {}", fence.advice()))),
+        .hint(format!("from the control node: {}", fence.advice()))),
         _ => Ok(()),
     }
 }
@@ -60,7 +60,7 @@ fn time(unix_s: u64) -> String {
     )
 }
 
-/// Fences this server, whose cluster `by` took the place of.
+/// Fences this server because the cluster `by` has superseded its own.
 pub fn superseded(data: &DataDir, by: ClusterId) -> io::Result<()> {
     let since_unix_s = unix_now();
     write(
@@ -70,8 +70,8 @@ pub fn superseded(data: &DataDir, by: ClusterId) -> io::Result<()> {
             operation: Operation::Superseded,
             stage: Stage::Closed,
             reason: format!(
-                "its cluster was restored or reset while it was away, and is now cluster {by:x}; what \
-                 it holds is of the past"
+                "its cluster was restored or reset while it was offline, and is now \
+                     cluster {by:x}; its data is outdated"
             ),
             since_unix_s,
             by: "the node itself".to_owned(),

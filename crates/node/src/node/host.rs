@@ -1,4 +1,4 @@
-//! What the node reads of the host it runs on, and how it sets up its own process.
+//! Reads information about the node's host, and sets up the node's process.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,28 +12,29 @@ use super::config::NodeConfig;
 use super::wire::About;
 use crate::error::{ExitCode, Failure};
 
-/// Version of the binary, as nodes show it.
+/// Returns the binary's version, as shown for nodes.
 pub fn version() -> String {
     format!("v{}", crate::version::own())
 }
 
-/// Nothing this process makes is for others, and no core dump writes its secrets to disk.
+/// Makes new files private, and disables core dumps so that secrets are not written to disk.
 pub fn harden() {
     umask(Mode::from_raw_mode(0o077));
-    // A process that may not lower its own limit is odd, but no reason not to start.
+    // Failing to lower the limit is unusual, but no reason to refuse to start.
     let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
 }
 
-/// Memory that is freed goes back soon, and is in pages of 4 KiB, not of 2 MiB, which some kernels give unasked: of a fresh server's
-/// 89 MB of heap 36 MB were the unused rest of such pages.
+/// Returns freed memory to the system promptly, and disables the 2 MiB transparent huge pages that
+/// some kernels use by default. On a fresh server, 36 MB of an 89 MB heap was the unused remainder
+/// of such pages.
 pub fn spare_memory() {
     k3sup_rs_allocator::spare();
-    // A kernel without huge pages has none to spare.
+    // This fails on a kernel without huge pages, where there is nothing to disable.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// What the node says of itself when it registers.
+/// Returns the information that the node sends when it registers.
 pub fn about(config: &NodeConfig) -> About {
     About {
         name: config.name.clone(),
@@ -52,7 +53,7 @@ fn os_image(path: &Path) -> String {
     value.map_or_else(|| "Linux".to_owned(), |value| value.trim_matches(['"', '\'']).to_owned())
 }
 
-/// Refuses to start while another process listens on one of `addresses`, and names it.
+/// Fails if another process listens on one of `addresses`, and names that process.
 pub fn check_ports(addresses: &[SocketAddr]) -> Result<(), Failure> {
     for address in addresses {
         let found = crate::node::ports::listener(&address.ip().to_string(), address.port());
@@ -64,37 +65,37 @@ pub fn check_ports(addresses: &[SocketAddr]) -> Result<(), Failure> {
         };
         let message = format!("port {} is taken by {who}", address.port());
         return Err(Failure::new(ExitCode::Error, message)
-            .hint(format!("stop it, or let it leave {address}")));
+            .hint(format!("stop that process, or move it off {address}")));
     }
     Ok(())
 }
 
-/// Tells the service manager, if there is one.
+/// Notifies the service manager, if there is one.
 pub fn notify(states: &[sd_notify::NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "the service manager was not told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 
-/// Tells the service manager that the node is ready, and gives back what only the start needed: the thread that
-/// calls this waits for the node's end, and does nothing else.
+/// Notifies the service manager that the node is ready, and releases the memory that only startup
+/// needed. The calling thread only waits for shutdown afterwards.
 pub fn ready() {
     notify(&[sd_notify::NotifyState::Ready]);
     k3sup_rs_allocator::give_back();
 }
 
-/// SIGTERM and SIGINT, which end the node cleanly.
+/// SIGTERM and SIGINT, which shut the node down gracefully.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    /// From now on these signals do not end the process by themselves.
+    /// Installs the handlers, so that these signals no longer terminate the process directly.
     pub fn new() -> Result<Self, Failure> {
         let take = |kind| {
             signal(kind).map_err(|error| {
-                Failure::new(ExitCode::Error, format!("cannot take signals: {error}"))
+                Failure::new(ExitCode::Error, format!("cannot install signal handlers: {error}"))
             })
         };
         Ok(Self {
@@ -103,7 +104,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for one of them.
+    /// Waits for either signal.
     pub async fn wait(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -112,7 +113,7 @@ impl StopSignals {
     }
 }
 
-/// Waits for SIGTERM or SIGINT, for who has nothing to end cleanly before the first.
+/// Waits for SIGTERM or SIGINT. For callers that have nothing to clean up before this call.
 pub async fn stop_signal() {
     match StopSignals::new() {
         Ok(mut signals) => signals.wait().await,
@@ -120,8 +121,8 @@ pub async fn stop_signal() {
     }
 }
 
-/// Sets up the log: to standard error, where the service manager takes it, or to a file. `RUST_LOG`
-/// chooses more finely than `debug`.
+/// Initializes logging to a file, or to standard error for the service manager. `RUST_LOG` gives
+/// finer control than `debug`.
 pub fn log(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
     let level = if debug { "info,k3sup_rs=debug" } else { "warn,openraft=error,k3sup_rs=info" };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level));
@@ -137,14 +138,15 @@ pub fn log(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
             builder.with_writer(std::sync::Mutex::new(file)).with_ansi(false).try_init()
         }
     };
-    // Another part of the program has set up the log already, and that one stays.
+    // Another part of the program already initialized logging; keep that setup.
     if let Err(error) = set {
-        tracing::debug!(%error, "the log was set up before");
+        tracing::debug!(%error, "logging was already initialized");
     }
     Ok(())
 }
 
-/// The secret that proves this node's name: made once, kept.
+/// Returns the secret that proves ownership of this node's name, generating and saving it on first
+/// use.
 pub fn node_password(path: &Path) -> Result<crate::secret::Secret, Failure> {
     use crate::pki::{files, token::generate_password};
     let failed = |what: String| Failure::new(ExitCode::Error, what);

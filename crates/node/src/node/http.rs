@@ -18,30 +18,30 @@ use zeroize::Zeroizing;
 
 use crate::secret::Secret;
 
-/// Largest answer that is read, in bytes.
+/// The maximum size of a response body, in bytes.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Why there was no answer.
+/// The failure of an HTTP request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// Nobody there.
+    /// The connection failed.
     #[error("cannot connect: {0}")]
     Connect(std::io::Error),
-    /// TLS failed: most often a certificate of another CA, or a name that is not in it.
+    /// TLS failed, most often because the certificate is from another CA or lacks the name.
     #[error("TLS: {0}")]
     Tls(std::io::Error),
-    /// Not a host name or address.
+    /// The authority is not a host name or address.
     #[error("not a host name: {0}")]
     Name(String),
-    /// It took too long.
-    #[error("no answer within {0:?}")]
+    /// The request timed out.
+    #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// It is not HTTP, or broke off.
-    #[error("broken answer: {0}")]
+    /// The response is not valid HTTP, or was truncated.
+    #[error("invalid response: {0}")]
     Broken(String),
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// HTTP status.
@@ -51,18 +51,18 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body as text, without white space around it.
+    /// Returns the body as text, without surrounding whitespace.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
-    /// The body as JSON.
+    /// Parses the body as JSON.
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body).map_err(|error| HttpError::Broken(error.to_string()))
     }
 }
 
-/// How to connect.
+/// The connection settings for requests.
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<Arc<ClientConfig>>,
@@ -70,18 +70,18 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Over TLS; `timeout` is for a whole request.
+    /// Creates a TLS connector. `timeout` applies to a whole request.
     pub fn tls(config: Arc<ClientConfig>, timeout: Duration) -> Self {
         Self { tls: Some(config), timeout }
     }
 
-    /// Without TLS: for loopback only.
+    /// Creates a connector without TLS, for loopback only.
     pub fn plain(timeout: Duration) -> Self {
         Self { tls: None, timeout }
     }
 
-    /// Sends one request to `authority` (`host:port`). `authorization` goes out only once the
-    /// other side's certificate was accepted.
+    /// Sends one request to `authority` (`host:port`). `authorization` is sent only after the
+    /// server's certificate has been accepted.
     pub async fn ask(
         &self,
         authority: &str,
@@ -92,7 +92,8 @@ impl Connector {
     ) -> Result<Answer, HttpError> {
         let work = async {
             let stream = TcpStream::connect(authority).await.map_err(HttpError::Connect)?;
-            // Else the request waits 40 ms for the acknowledgement of the handshake's last message.
+            // Otherwise the request waits 40 ms for the acknowledgement of the last handshake
+            // message.
             stream.set_nodelay(true).map_err(HttpError::Connect)?;
             let request = request(authority, method, path, authorization, body)?;
             match &self.tls {
@@ -111,18 +112,18 @@ impl Connector {
     }
 }
 
-/// `Authorization: Basic …`, marked as sensitive.
+/// Builds an `Authorization: Basic …` value, marked as sensitive.
 pub fn basic(user: &str, password: &Secret) -> HeaderValue {
     let credentials = Zeroizing::new(format!("{user}:{}", password.expose()));
     sensitive(&format!("Basic {}", STANDARD.encode(credentials.as_bytes())))
 }
 
-/// `Authorization: Bearer …`, marked as sensitive.
+/// Builds an `Authorization: Bearer …` value, marked as sensitive.
 pub fn bearer(token: &Secret) -> HeaderValue {
     sensitive(&format!("Bearer {}", token.expose()))
 }
 
-/// Text that is not fit for a header becomes an empty one, which nobody accepts.
+/// Builds a sensitive header value. Invalid text yields an empty value, which no server accepts.
 fn sensitive(text: &str) -> HeaderValue {
     let mut value = HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
     value.set_sensitive(true);
@@ -171,7 +172,7 @@ where
     answer
 }
 
-/// The host of `host:port` as TLS checks it.
+/// Returns the host of `host:port` as a TLS server name.
 fn server_name(authority: &str) -> Result<ServerName<'static>, HttpError> {
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -1,7 +1,7 @@
-//! What a data directory knows of the member it belongs to, and where its parts are.
+//! The member identity stored in a data directory, and the directory's layout.
 //!
-//! Read without a running node, by the executor and at boot. The identity is written before the
-//! member first speaks to anybody, so that a start that died is taken up and not begun again.
+//! The executor and the startup code read it without a running node. The identity is written before
+//! the member first contacts a peer, so that an interrupted start is resumed rather than repeated.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,40 +12,41 @@ use crate::cluster::view::{Datastore, DiskView};
 use crate::pki::{Tree, files, token};
 use crate::store::types::{ClusterId, MemberId};
 
-/// How far a member has come.
+/// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// It begins a new cluster; the store may be empty still.
+    /// The member is creating a new cluster; the store may still be empty.
     Bootstrapping,
-    /// It was given a number by a cluster; the store may be empty still.
+    /// The member was accepted by a cluster; the store may still be empty.
     Joining,
-    /// It was a ready member once.
+    /// The member has been ready at least once.
     Member,
 }
 
-/// Who a member is.
+/// The identity of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Cluster number.
+    /// The cluster ID.
     #[serde(with = "hex_number")]
     pub cluster_id: ClusterId,
-    /// Member number.
+    /// The member ID.
     #[serde(with = "hex_number")]
     pub member_id: MemberId,
     /// Member name (`<node>-<8 hex>`).
     pub member_name: String,
-    /// How far it has come.
+    /// The lifecycle phase.
     pub phase: Phase,
-    /// Clusters that this one took the place of, by a restore or a reset.
+    /// The clusters that this one superseded through a restore or reset.
     #[serde(default, with = "hex_numbers", skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<ClusterId>,
-    /// The restore or reset that made this member.
+    /// The restore or reset that created this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_id: Option<String>,
 }
 
-/// The newest format of the identity that is read here. What says nothing of it has the first.
+/// The newest identity format that this version can read. A file without a format field has the
+/// first format.
 const FORMAT: u32 = 1;
 
 /// The part of an identity that every format has.
@@ -60,62 +61,63 @@ struct Format {
 pub struct DataDir(PathBuf);
 
 impl DataDir {
-    /// The data directory at `path`.
+    /// Wraps the data directory at `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Itself.
+    /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Certificates.
+    /// Returns the certificate directory.
     pub fn tree(&self) -> Tree {
         Tree::new(&self.0)
     }
 
-    /// Everything the store writes, and the identity: `server/db/etcd`, as in K3s.
+    /// Returns the directory of the store and the identity: `server/db/etcd`, as in K3s.
     pub fn store(&self) -> PathBuf {
         self.0.join("server/db/etcd")
     }
 
-    /// Snapshots, when they have no place of their own: `server/db/snapshots`, as in K3s.
+    /// Returns the default snapshot directory: `server/db/snapshots`, as in K3s.
     pub fn snapshots(&self) -> PathBuf {
         self.0.join("server/db/snapshots")
     }
 
-    /// What was noted of each snapshot: `server/db/.metadata`, as in K3s.
+    /// Returns the snapshot metadata directory: `server/db/.metadata`, as in K3s.
     pub fn snapshot_notes(&self) -> PathBuf {
         self.0.join("server/db/.metadata")
     }
 
-    /// Admin credentials for people: `server/cred`.
+    /// Returns the directory of the administrator's credentials: `server/cred`.
     pub fn credentials(&self) -> PathBuf {
         self.0.join("server/cred")
     }
 
-    /// The token for joining: `server/token`.
+    /// Returns the path of the join token: `server/token`.
     pub fn token(&self) -> PathBuf {
         self.0.join("server/token")
     }
 
-    /// The token for agents: `server/agent-token`.
+    /// Returns the path of the agent token: `server/agent-token`.
     pub fn agent_token(&self) -> PathBuf {
         self.0.join("server/agent-token")
     }
 
-    /// Everything an agent writes: `agent`.
+    /// Returns the agent's directory: `agent`.
     pub fn agent(&self) -> PathBuf {
         self.0.join("agent")
     }
 
-    /// The secret that proves a node's name to the cluster, kept when the store is moved aside.
+    /// Returns the path of the secret that proves ownership of the node name. It survives when the
+    /// store is moved aside.
     pub fn node_password(&self) -> PathBuf {
         self.0.join("node-password")
     }
 
-    /// Where the store's directory, snapshots and marks of a reset are: `server/db`.
+    /// Returns the parent directory of the store, snapshots and reset markers: `server/db`.
     pub fn db(&self) -> PathBuf {
         self.0.join("server/db")
     }
@@ -128,7 +130,7 @@ impl DataDir {
         self.store().join("tombstone")
     }
 
-    /// The identity on disk, if there is one.
+    /// Reads the identity, if there is one.
     pub fn read_identity(&self) -> io::Result<Option<Identity>> {
         let path = self.identity();
         let text = match std::fs::read(&path) {
@@ -149,7 +151,7 @@ impl DataDir {
         serde_json::from_slice(&text).map(Some).map_err(|error| bad(error.to_string()))
     }
 
-    /// Writes the identity, and K3s's `name` file beside it.
+    /// Writes the identity, and K3s's `name` file next to it.
     pub fn write_identity(&self, identity: &Identity) -> io::Result<()> {
         files::private_directory(&self.store())?;
         files::write_private(&self.store().join("name"), identity.member_name.as_bytes())?;
@@ -157,7 +159,7 @@ impl DataDir {
         files::write_private(&self.identity(), &text)
     }
 
-    /// Whether the member was removed from its cluster.
+    /// Returns whether the member was removed from its cluster.
     pub fn is_removed(&self) -> bool {
         self.tombstone().exists()
     }
@@ -167,16 +169,16 @@ impl DataDir {
         files::write_private(&self.tombstone(), b"")
     }
 
-    /// Moves the store aside as `server/db/etcd-backup-<unix seconds>` and says where it is now.
+    /// Moves the store to `server/db/etcd-backup-<unix seconds>` and returns that path.
     pub fn set_store_aside(&self, unix_s: u64) -> io::Result<PathBuf> {
         let aside = self.0.join(format!("server/db/etcd-backup-{unix_s}"));
         std::fs::rename(self.store(), &aside).map_err(|error| at(&aside, &error))?;
         Ok(aside)
     }
 
-    /// Removes what was set aside long ago: of the stores that [`Self::set_store_aside`] moved, and
-    /// of those that `up` moved (`server/db-removed-<unix seconds>`), the newest
-    /// `ASIDE_KEPT` stay. Gives what was removed.
+    /// Deletes old store backups and returns their paths. The newest `ASIDE_KEPT` of each kind are
+    /// kept: those from [`Self::set_store_aside`], and those from `up`
+    /// (`server/db-removed-<unix seconds>`).
     pub fn prune_aside(&self) -> io::Result<Vec<PathBuf>> {
         let mut removed = Vec::new();
         for (directory, prefix) in [("server/db", "etcd-backup-"), ("server", "db-removed-")] {
@@ -200,7 +202,7 @@ impl DataDir {
         Ok(removed)
     }
 
-    /// What the executor is told of this directory.
+    /// Returns the summary of this directory that the executor reports.
     pub fn view(&self) -> io::Result<Option<DiskView>> {
         let ca = self.tree().server_ca_path();
         Ok(self.read_identity()?.map(|identity| DiskView {
@@ -216,14 +218,14 @@ impl DataDir {
     }
 }
 
-/// How many stores that were set aside are kept.
+/// The number of store backups to keep.
 const ASIDE_KEPT: usize = 3;
 
 fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Numbers of clusters and members are written in hex, as etcdctl shows them.
+/// Serializes cluster and member IDs in hex, as etcdctl shows them.
 pub(crate) mod hex_number {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -238,7 +240,7 @@ pub(crate) mod hex_number {
     }
 }
 
-/// Several of them.
+/// Serializes a list of IDs in hex.
 pub(crate) mod hex_numbers {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 

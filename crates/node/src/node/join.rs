@@ -1,4 +1,4 @@
-//! How a server enters a cluster: the side that asks.
+//! The client side of a server's join to a cluster.
 
 use std::io;
 use std::time::Duration;
@@ -18,51 +18,51 @@ use crate::pki::{Token, files};
 use crate::secret::Secret;
 use crate::store::fs::remove_file;
 
-/// How long to wait before another try: K3s's second.
+/// The delay before a retry: one second, as in K3s.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a server could not join.
+/// An error from joining a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The other side is not the cluster of the token.
+    /// The remote cluster does not match the token.
     #[error(transparent)]
     Trust(#[from] TrustError),
-    /// The cluster said no.
+    /// The cluster rejected the join.
     #[error("{server} refuses: {message}")]
     Refused {
-        /// Which server.
+        /// The server that was contacted.
         server: String,
-        /// Its words.
+        /// The server's message.
         message: String,
     },
-    /// The answer makes no sense.
+    /// The response is invalid.
     #[error("{server}: {source}")]
     Answer {
-        /// Which server.
+        /// The server that was contacted.
         server: String,
-        /// Why.
+        /// The underlying error.
         source: HttpError,
     },
-    /// The answer's CAs are not usable.
+    /// The CAs in the response are unusable.
     #[error("the cluster's CAs cannot be used: {0}")]
     Authorities(#[from] crate::pki::PkiError),
-    /// Disk.
+    /// A disk error.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// The number and name chosen for a member that is not one yet. Written before the cluster is
-/// asked, so that asking again after a crash does not add a second member.
+/// The ID and name chosen for a prospective member. They are saved before the request, so that a
+/// retry after a crash does not add a second member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Candidate {
-    /// The cluster it was chosen for.
+    /// The CA hash of the cluster that they were chosen for.
     ca_hash: Option<String>,
     #[serde(with = "hex_number")]
     member_id: u64,
     member_name: String,
 }
 
-/// A number that is not 0, by chance.
+/// Returns a random non-zero ID.
 pub(crate) fn random_id() -> io::Result<u64> {
     loop {
         let mut bytes = [0_u8; 8];
@@ -74,13 +74,13 @@ pub(crate) fn random_id() -> io::Result<u64> {
     }
 }
 
-/// `<node>-<8 hex>`, as K3s names members.
+/// Returns `<node>-<8 hex>`, as K3s names members.
 pub(crate) fn member_name(node: &str, id: u64) -> String {
     format!("{node}-{:08x}", id & 0xffff_ffff)
 }
 
-/// Joins the cluster of `token` through `config.node.server`: until it answers, until others have
-/// finished joining. Then CAs and identity are on disk.
+/// Joins the cluster of `token` through `config.node.server`, retrying until that server responds
+/// and other members have finished joining. On success, the CAs and the identity are on disk.
 pub async fn join(
     config: &ServerConfig,
     data: &DataDir,
@@ -121,7 +121,7 @@ pub async fn join(
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Verdict::Gone(message) => {
-                tracing::info!("{message}; joining under a new number");
+                tracing::info!("{message}; joining with a new member ID");
                 forget(data)?;
                 candidate = choose(config, data, token)?;
             }
@@ -143,7 +143,7 @@ fn verdict(asked: Result<Answer, HttpError>) -> Verdict {
         Ok(answer) if answer.status == 410 => Verdict::Gone(answer.text()),
         Ok(answer) if answer.status >= 500 => Verdict::Again(answer.text()),
         Ok(answer) => Verdict::Refused(answer.text()),
-        // The name is not in the certificate: waiting does not put it there.
+        // The name is not in the certificate, so retrying cannot help.
         Err(HttpError::Tls(error)) => Verdict::Refused(format!(
             "TLS: {error}; is the name or address in --server also in --tls-san of the servers?"
         )),
@@ -171,7 +171,7 @@ fn body(
     Ok(Secret::new(serde_json::to_string(&request).map_err(io::Error::other)?))
 }
 
-/// The secret part of a token in either form.
+/// Returns the password of a full or short token.
 pub(crate) fn plain(token: &Secret) -> Secret {
     Token::parse(token.expose()).map_or_else(|_| token.clone(), |token| token.password)
 }
@@ -180,7 +180,7 @@ fn candidate_path(data: &DataDir) -> std::path::PathBuf {
     data.path().join("server/joining.json")
 }
 
-/// The candidate on disk if it was chosen for this cluster and node, else a new one.
+/// Returns the saved candidate if it was chosen for this cluster and node, or else a new one.
 fn choose(config: &ServerConfig, data: &DataDir, token: &Token) -> Result<Candidate, JoinError> {
     let path = candidate_path(data);
     let known = files::read_private(&path)?
@@ -205,7 +205,8 @@ fn forget(data: &DataDir) -> io::Result<()> {
     remove_file(&candidate_path(data))
 }
 
-/// Writes what the cluster gave: the identity last, because it says that all else is there.
+/// Saves the cluster's response. The identity is written last, so its presence implies that the
+/// rest exists.
 fn settle(
     data: &DataDir,
     token: &Token,

@@ -1,8 +1,7 @@
-//! What a running server shows and whom it believes: its certificates and the cluster's CAs.
+//! A running server's certificates and the CAs that it trusts.
 //!
-//! All of it can be replaced while the server runs: connections made from then on show and believe
-//! the new, those that are open stay as they are. Certificates that would expire are made anew by
-//! themselves.
+//! All of them can be replaced at run time: new connections use the new certificates and CAs, while
+//! open connections are unaffected. Certificates are renewed automatically before they expire.
 
 use std::io;
 use std::sync::Arc;
@@ -23,34 +22,34 @@ use crate::pki::tree::{Authorities, Leaves, Owner};
 use crate::pki::{PkiError, Tree, TreeError, files, tls};
 use crate::secret::Secret;
 
-/// How often the days that are left are looked at.
+/// The interval at which certificate expiry is checked.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Why certificates could not be replaced.
+/// An error from replacing certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    /// The files under `server/tls`.
+    /// An error with the files under `server/tls`.
     #[error(transparent)]
     Tree(#[from] TreeError),
     /// A certificate cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// Other files.
+    /// An error with other files.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// The certificates that the server's connections show.
+/// The certificates that the server presents.
 struct Shown {
-    /// On the client API and the supervisor.
+    /// The certificate for the client API and the supervisor.
     serving: Arc<tls::Shown>,
-    /// Between members.
+    /// The certificate for connections between members.
     peer: Arc<tls::Shown>,
-    /// To other servers' supervisors.
+    /// The client certificate for other servers' supervisors.
     supervisor: Arc<tls::Shown>,
 }
 
-/// Whom they believe.
+/// The CAs that the server's connections trust.
 struct Trusted {
     server: Arc<Roots>,
     client: Arc<Roots>,
@@ -66,12 +65,13 @@ pub struct Keys {
     believed: ArcSwap<Believed>,
     shown: Shown,
     trusted: Trusted,
-    /// One change at a time.
+    /// Serializes changes.
     changing: Mutex<()>,
 }
 
 impl Keys {
-    /// Reads what is on disk, makes what is missing or due, and writes what is for people.
+    /// Loads the certificates, issues those that are missing or due for renewal, and writes the
+    /// user-facing files.
     pub fn open(
         config: ServerConfig,
         data: DataDir,
@@ -108,22 +108,22 @@ impl Keys {
         Ok(keys)
     }
 
-    /// The CAs that sign.
+    /// Returns the signing CAs.
     pub fn authorities(&self) -> Arc<Authorities> {
         self.authorities.load_full()
     }
 
-    /// The CAs that are believed.
+    /// Returns the trusted CAs.
     pub fn believed(&self) -> Arc<Believed> {
         self.believed.load_full()
     }
 
-    /// The certificate files.
+    /// Returns the certificate directory.
     pub fn tree(&self) -> Tree {
         self.data.tree()
     }
 
-    /// For who answers clients: on the client API, and on the supervisor.
+    /// Returns the TLS server configuration for the client API and the supervisor.
     pub(super) fn answering(
         &self,
         auth: tls::ClientAuth,
@@ -132,13 +132,13 @@ impl Keys {
         tls::server_believing(shown, roots, auth, &tls::ALPN_HTTP)
     }
 
-    /// For who asks other servers' supervisors.
+    /// Returns the TLS client configuration for other servers' supervisors.
     pub(super) fn asking(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
         let shown = Some(Arc::clone(&self.shown.supervisor));
         tls::client_believing(Arc::clone(&self.trusted.server), shown, &[])
     }
 
-    /// Between members: who answers, and who asks.
+    /// Returns the TLS server and client configurations for connections between members.
     pub(super) fn peering(
         &self,
     ) -> Result<(Arc<rustls::ServerConfig>, Arc<rustls::ClientConfig>), PkiError> {
@@ -148,7 +148,7 @@ impl Keys {
         Ok((server, tls::client_believing(Arc::clone(roots), Some(Arc::clone(shown)), &[])?))
     }
 
-    /// Looks at the certificates once a day, as long as it is polled.
+    /// Renews certificates as needed, checking once a day until the future is dropped.
     pub(super) async fn keep(self: Arc<Self>) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -163,29 +163,29 @@ impl Keys {
         }
     }
 
-    /// Makes anew what has too few days left; the rest stays as it is.
+    /// Reissues the certificates that expire soon, and leaves the others unchanged.
     fn renew(&self) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let leaves = self.tree().leaves(&self.authorities(), &self.owner)?;
         self.show(&leaves)
     }
 
-    /// Makes all certificates anew. What the old ones prove stays true until they expire: only a
-    /// new CA ends that.
+    /// Reissues all certificates. The old ones remain valid until they expire; only a new CA
+    /// invalidates them.
     pub(super) fn rotate(&self) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let leaves = self.tree().new_leaves(&self.authorities(), &self.owner)?;
         self.show(&leaves)
     }
 
-    /// Writes the token's file with this secret, if it is there with another.
+    /// Writes the token file with this secret, unless it is already up to date.
     pub(super) fn keep_token(&self, password: &Secret) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let ca = self.authorities();
         Ok(bundle::write_token(&self.data, ca.server.certificate(), password)?)
     }
 
-    /// The token for agents alone that this server keeps, if it keeps one.
+    /// Returns the agent-only token stored on this server, if any.
     pub(super) fn agent_token(&self) -> Result<Option<Secret>, KeysError> {
         let path = self.data.agent_token();
         if std::fs::read_link(&path).is_ok() {
@@ -195,12 +195,12 @@ impl Keys {
         Ok(text.map(|text| plain(&Secret::new(text))))
     }
 
-    /// Whether it is the one that this server was started with.
+    /// Returns whether the stored agent token is the one that this server was started with.
     pub(super) fn has_agent_token(&self) -> Result<bool, KeysError> {
         Ok(self.agent_token()? == self.config.agent_token.as_ref().map(plain))
     }
 
-    /// Keeps it.
+    /// Stores the agent token.
     pub(super) fn keep_agent_token(&self, password: Option<&Secret>) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         self.write_agent_token(password)
@@ -211,8 +211,8 @@ impl Keys {
         Ok(bundle::write_agent_token(&self.data, ca.server.certificate(), password)?)
     }
 
-    /// Believes also the CAs that are to come: those given, or new ones. Nothing changes when there
-    /// are some.
+    /// Additionally trusts the upcoming CAs: the given ones, or newly generated ones. Existing
+    /// upcoming CAs are left unchanged.
     pub(super) fn believe_next(&self, given: Option<&Authorities>) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let tree = self.tree();
@@ -224,7 +224,7 @@ impl Keys {
         self.tell(&leaves)
     }
 
-    /// Signs with the CAs that were to come, and shows certificates of theirs.
+    /// Switches signing to the upcoming CAs, and presents certificates issued by them.
     pub(super) fn sign_with_next(&self) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let tree = self.tree();
@@ -245,7 +245,7 @@ impl Keys {
         self.show(&leaves)
     }
 
-    /// Believes the CAs that were no longer.
+    /// Stops trusting the previous CAs.
     pub(super) fn forget_previous(&self) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let tree = self.tree();
@@ -255,7 +255,7 @@ impl Keys {
         self.tell(&leaves)
     }
 
-    /// How far a roll-over is here.
+    /// Returns this server's rollover status.
     pub(super) fn standing(&self) -> Result<Standing, KeysError> {
         let tree = self.tree();
         let hash = |pem: &str| ca_hash(pem);
@@ -282,26 +282,26 @@ impl Keys {
         self.tell(leaves)
     }
 
-    /// What is for people and tools.
+    /// Writes the files for users and tools.
     fn tell(&self, leaves: &Leaves) -> Result<(), KeysError> {
         let ca = &self.believed().server;
         Ok(bundle::write(&self.config, &self.data, ca, leaves)?)
     }
 }
 
-/// How far a roll-over is on a server: hashes of its server CAs, as tokens have them.
+/// The CA rollover status of a server, as server CA hashes in the form used in tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Standing {
-    /// The CA that signs.
+    /// The signing CA.
     pub signing: String,
-    /// The one that is to come, and is believed already.
+    /// The upcoming CA, which is already trusted.
     pub next: Option<String>,
-    /// The one that was, and is still believed.
+    /// The previous CA, which is still trusted.
     pub previous: Option<String>,
 }
 
 impl Standing {
-    /// Whether certificates of the CA with this hash are believed.
+    /// Returns whether certificates from the CA with this hash are trusted.
     pub fn believes(&self, hash: &str) -> bool {
         let others = [self.next.as_deref(), self.previous.as_deref()];
         self.signing == hash || others.contains(&Some(hash))

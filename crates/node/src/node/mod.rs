@@ -1,10 +1,18 @@
-//! The node: server and agent. Configuration, join, supervisor API, registration, load balancer.
+//! The node, as a server or an agent: configuration, joining, supervisor API, registration and load
+//! balancer.
 //!
-//! In reading order: [`config`] (what was asked for), [`identity`] (what the disk knows), [`boot`]
-//! (which way to start), [`trust`] and [`join`] (how a cluster is entered), [`context`] with
-//! [`records`] (what a running server knows), [`supervisor`] (who may ask it what), [`view`] (how
-//! the cluster stands), [`server`] puts it all together. [`client`] asks the node of this host from
-//! outside. [`agent`] with its [`balancer`] is the other kind of node.
+//! In reading order:
+//!
+//! - [`config`]: the requested configuration.
+//! - [`identity`]: the member identity on disk.
+//! - [`boot`]: the choice of how to start.
+//! - [`trust`], [`join`]: joining a cluster.
+//! - [`context`], [`records`]: the state of a running server.
+//! - [`supervisor`]: the server's API and its authorization.
+//! - [`view`]: the cluster status.
+//! - [`server`]: assembles and runs a server.
+//! - [`client`]: queries the local node from another process.
+//! - [`agent`], [`balancer`]: the agent and its load balancer.
 
 pub mod agent;
 mod agent_token;

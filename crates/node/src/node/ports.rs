@@ -1,4 +1,5 @@
-//! The network as the host sees it: what answers, and who listens.
+//! Network inspection on the host: whether an address accepts connections, and which process
+//! listens on a port.
 
 use std::collections::HashSet;
 use std::fs;
@@ -11,24 +12,25 @@ use tokio::time::timeout;
 use crate::protocol::error::HostResult;
 use crate::protocol::{COMMAND, HostError, Listener};
 
-/// How long an executor that nobody talks to any more may take to end.
+/// The time that an orphaned executor may take to exit.
 const LEAVING_TIME: Duration = Duration::from_secs(3);
 
-/// How often it is looked whether it has.
+/// The interval at which its exit is polled.
 const LEAVING_POLL: Duration = Duration::from_millis(50);
 
-/// Whether `host`:`port` accepts a connection within the time.
+/// Returns whether `host`:`port` accepts a connection within the timeout.
 pub async fn reaches(host: &str, port: u16, timeout_ms: u64) -> bool {
     let attempt = TcpStream::connect((host, port));
     matches!(timeout(Duration::from_millis(timeout_ms), attempt).await, Ok(Ok(_)))
 }
 
-/// Who listens where `address`:`port` would be bound; `None` when it is free.
+/// Returns the listener that would conflict with binding `address`:`port`, or `None` if the port is
+/// free.
 pub(crate) fn listener(address: &str, port: u16) -> HostResult<Option<Listener>> {
     let address: IpAddr = address
         .parse()
         .map_err(|_| HostError::other(format!("{address:?} is not an IP address")))?;
-    // Reading the tables walks all of the kernel's connections, which takes long on a busy host.
+    // Reading the tables walks all of the kernel's connections, which is slow on a busy host.
     if can_bind(SocketAddr::new(address, port)) {
         return Ok(None);
     }
@@ -41,23 +43,23 @@ pub(crate) fn listener(address: &str, port: u16) -> HostResult<Option<Listener>>
     Ok(if inodes.is_empty() { None } else { Some(owner_of(&inodes)) })
 }
 
-/// Whether Linux lets a socket have `address`, which it does not where one listens. This one does not listen, and
-/// so is in no server's way.
+/// Returns whether a socket can bind `address`, which Linux refuses if another socket listens
+/// there. The test socket never listens, so it cannot block a server.
 fn can_bind(address: SocketAddr) -> bool {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address))).is_ok()
 }
 
-/// As `listener`, without those that are ending: an executor of a run that was killed holds the doors that it
-/// opened for others to try until it sees that nobody is there any more, and a process whose end has begun has no
-/// files to be known by but its ports.
+/// Like `listener`, but waits for processes that are exiting. The executor of a killed run keeps
+/// its probe listeners open until it notices that its caller is gone, and an exiting process can
+/// still hold its ports after its open files are no longer visible.
 pub fn lasting_listener(address: &str, port: u16) -> HostResult<Option<Listener>> {
     let end = Instant::now() + LEAVING_TIME;
     loop {
         let found = listener(address, port)?;
         let leaving = match found.as_ref().map(|found| found.pid) {
             Some(Some(pid)) => pid != std::process::id() && is_executor(pid),
-            // Root sees the files of everybody else.
+            // Root can see the files of every live process, so this one is exiting.
             Some(None) => rustix::process::geteuid().is_root(),
             None => false,
         };
@@ -68,15 +70,16 @@ pub fn lasting_listener(address: &str, port: u16) -> HostResult<Option<Listener>
     }
 }
 
-/// Whether the process is an executor. Its file does not tell: a node may run from the same one.
+/// Returns whether the process is an executor, by its arguments. The binary is not enough, because
+/// a node may run from the same file.
 fn is_executor(pid: u32) -> bool {
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let first: Vec<&[u8]> = arguments.split(|byte| *byte == 0).skip(1).take(2).collect();
     first == COMMAND.map(str::as_bytes)
 }
 
-/// `: NAME (pid N) has it` if a process that we may see listens where `address` would be bound,
-/// else nothing: for an error's text.
+/// Returns `: NAME (pid N) has it` for an error message if a visible process listens on `address`,
+/// or else an empty string.
 pub(crate) fn holder(address: SocketAddr) -> String {
     match listener(&address.ip().to_string(), address.port()) {
         Ok(Some(Listener { pid: Some(pid), process, .. })) => {
@@ -86,7 +89,8 @@ pub(crate) fn holder(address: SocketAddr) -> String {
     }
 }
 
-/// Inodes of sockets in state LISTEN (0A) on `port` whose address overlaps `address`.
+/// Returns the inodes of the sockets in state LISTEN (0A) on `port` whose address overlaps
+/// `address`.
 fn listening(table: &str, address: IpAddr, port: u16) -> Vec<u64> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -100,7 +104,7 @@ fn listening(table: &str, address: IpAddr, port: u16) -> Vec<u64> {
     table.lines().filter_map(parse).collect()
 }
 
-/// An address as the kernel prints it: 32-bit words in the machine's order.
+/// Parses an address as the kernel prints it: 32-bit words in native byte order.
 fn parse_ip(hex_text: &str) -> Option<IpAddr> {
     let mut bytes = Vec::with_capacity(16);
     for word in hex::decode(hex_text).ok()?.chunks(4) {
@@ -114,8 +118,8 @@ fn parse_ip(hex_text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Whether two sockets with these addresses get in each other's way. `::` takes IPv4 too, unless it
-/// was told not to, which the table does not show.
+/// Returns whether sockets bound to these addresses conflict. `::` also covers IPv4 unless
+/// `IPV6_V6ONLY` is set, which the table does not show.
 fn overlap(a: IpAddr, b: IpAddr) -> bool {
     let (a, b) = (a.to_canonical(), b.to_canonical());
     match (a, b) {
@@ -124,7 +128,7 @@ fn overlap(a: IpAddr, b: IpAddr) -> bool {
     }
 }
 
-/// The process that has one of these sockets open, as far as we may see.
+/// Returns the process that has one of these sockets open, if it is visible.
 fn owner_of(inodes: &HashSet<u64>) -> Listener {
     let wanted: HashSet<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     let holds = |pid: &u32| {

@@ -1,8 +1,8 @@
-//! The node's own records in the replicated state: who the nodes are, when they were last heard
-//! of, and what the cluster agreed on when it began.
+//! The node's system records in the replicated state: the registered nodes, their last heartbeats,
+//! and the cluster's initial settings.
 //!
-//! Records stand outside etcd's key space. A heartbeat is one record per server, for itself and all
-//! its agents, so that their number does not multiply writes.
+//! The records are outside etcd's key space. Each server writes one heartbeat record for itself and
+//! all its agents, so more agents do not cause more writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::secret::Secret;
 use crate::store::state::State;
 use crate::store::types::{Command, Reply, StoreError};
 
-/// A node counts as ready for so long after its last heartbeat, in seconds: Kubernetes'
+/// The time for which a node counts as ready after its last heartbeat, in seconds: Kubernetes'
 /// `node-monitor-grace-period` of 40 s.
 pub const GRACE_SECONDS: u64 = 40;
 
-/// What the roles of a server are, as `kubectl get nodes` shows them.
+/// The roles of a server, as `kubectl get nodes` shows them.
 pub const SERVER_ROLES: [&str; 2] = ["control-plane", "etcd"];
 
 /// The system record with [`Settings`].
@@ -33,19 +33,20 @@ pub(crate) const SETTINGS: &str = "cluster/settings";
 const NODES: &str = "nodes/";
 const HEARTBEATS: &str = "heartbeats/";
 
-/// What the cluster agreed on when it began.
+/// The cluster-wide settings, first written when the cluster is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Hash of the secret that admits servers and agents.
     pub server_secret: String,
-    /// Hash of the secret that admits agents only, when it is another.
+    /// Hash of the agent-only secret, if there is a separate one.
     pub agent_secret: Option<String>,
-    /// The flags that all servers had to share then. Earlier releases hold a joining server to them.
+    /// The flags that all servers had to share at creation. Earlier releases check joining servers
+    /// against them.
     pub critical: Vec<(String, String)>,
 }
 
 impl Settings {
-    /// What a new cluster agrees on whose first server has this configuration and secret.
+    /// Returns the settings of a new cluster whose first server has this configuration and secret.
     pub(crate) fn first(config: &ServerConfig, secret: &Secret) -> Result<Self, TokenError> {
         let agent = config.agent_token.as_ref().map(|token| secrets::hash(&plain(token)));
         Ok(Self {
@@ -56,20 +57,20 @@ impl Settings {
     }
 }
 
-/// A node, as it registered.
+/// A registered node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Its member, hex; empty on an agent.
+    /// The member ID in hex; empty on an agent.
     pub member_id: String,
-    /// Its supervisor's URL; empty on an agent.
+    /// The supervisor's URL; empty on an agent.
     pub supervisor_url: String,
     /// Hash of the secret that proves the node's name.
     pub password: String,
-    /// Version of its binary.
+    /// The version of the node's binary.
     pub version: String,
-    /// Its address in the cluster.
+    /// The node's address in the cluster.
     pub internal_ip: String,
-    /// When it registered first, seconds since 1970.
+    /// The time of the first registration, in seconds since the Unix epoch.
     pub created_unix_s: u64,
     /// `/etc/os-release`'s pretty name.
     pub os_image: String,
@@ -82,35 +83,35 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Whether it is a server.
+    /// Returns whether the node is a server.
     pub fn is_server(&self) -> bool {
         !self.member_id.is_empty()
     }
 }
 
-/// Why a record was not written.
+/// An error from writing a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// Consensus could not.
+    /// The proposal failed.
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
-    /// The store refused.
+    /// The store rejected the write.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Another was faster.
+    /// The record was changed concurrently.
     #[error("the record was changed at the same time")]
     Changed,
-    /// It cannot be encoded.
+    /// The record cannot be encoded.
     #[error("cannot encode a record: {0}")]
     Encode(String),
 }
 
-/// When a record is written.
+/// The precondition for writing a record.
 enum When {
     Always,
-    /// Only if there is none.
+    /// The record must not exist.
     Absent,
-    /// Only if it is still this.
+    /// The record must still have this value.
     Equal(Bytes),
 }
 
@@ -122,17 +123,17 @@ pub struct Records {
 }
 
 impl Records {
-    /// Reads from `state`, writes through `consensus`.
+    /// Creates an accessor that reads from `state` and writes through `consensus`.
     pub fn new(consensus: Arc<dyn Consensus>, state: Arc<State>) -> Self {
         Self { consensus, state }
     }
 
-    /// What the cluster agreed on; `None` until its first server wrote it.
+    /// Returns the cluster settings, or `None` until the first server has written them.
     pub fn settings(&self) -> Option<Settings> {
         decode(&self.state.system(SETTINGS)?)
     }
 
-    /// Writes the settings unless there are some.
+    /// Writes the settings unless they already exist.
     pub async fn begin(&self, settings: &Settings) -> Result<(), RecordError> {
         match self.write(SETTINGS.to_owned(), Some(settings), When::Absent).await {
             Err(RecordError::Changed) => Ok(()),
@@ -140,7 +141,7 @@ impl Records {
         }
     }
 
-    /// Writes other settings, unless somebody changed them since they were `seen`.
+    /// Replaces the settings if they still equal `seen`.
     pub async fn replace_settings(
         &self,
         settings: &Settings,
@@ -149,12 +150,12 @@ impl Records {
         self.write(SETTINGS.to_owned(), Some(settings), When::Equal(encode(seen)?)).await
     }
 
-    /// The node of this name.
+    /// Returns the node with this name.
     pub fn node(&self, name: &str) -> Option<NodeRecord> {
         decode(&self.state.system(&format!("{NODES}{name}"))?)
     }
 
-    /// All nodes by name.
+    /// Returns all nodes by name.
     pub fn nodes(&self) -> BTreeMap<String, NodeRecord> {
         let found = self.state.system_prefix(NODES);
         let named = |(key, value): (String, Bytes)| {
@@ -163,7 +164,7 @@ impl Records {
         found.into_iter().filter_map(named).collect()
     }
 
-    /// Writes a node, unless somebody changed it since it was `seen`.
+    /// Writes a node if its record still equals `seen`.
     pub async fn put_node(
         &self,
         name: &str,
@@ -174,12 +175,12 @@ impl Records {
         self.write(format!("{NODES}{name}"), Some(node), when).await
     }
 
-    /// Deletes a node. Nothing there is fine.
+    /// Deletes a node. A missing node is not an error.
     pub async fn delete_node(&self, name: &str) -> Result<(), RecordError> {
         self.write::<NodeRecord>(format!("{NODES}{name}"), None, When::Always).await
     }
 
-    /// When each node was last heard of, by any server; seconds since 1970.
+    /// Returns each node's latest heartbeat at any server, in seconds since the Unix epoch.
     pub fn heartbeats(&self) -> BTreeMap<String, u64> {
         let mut latest = BTreeMap::new();
         for (_, value) in self.state.system_prefix(HEARTBEATS) {
@@ -191,7 +192,7 @@ impl Records {
         latest
     }
 
-    /// Writes whom the server `server` heard of.
+    /// Writes the heartbeats that `server` received.
     pub async fn put_heartbeats(
         &self,
         server: &str,
@@ -200,12 +201,12 @@ impl Records {
         self.write(format!("{HEARTBEATS}{server}"), Some(heard), When::Always).await
     }
 
-    /// Forgets what a server heard; for a server that was deleted.
+    /// Deletes the heartbeat record of a deleted server.
     pub async fn delete_heartbeats(&self, server: &str) -> Result<(), RecordError> {
         self.write::<NodeRecord>(format!("{HEARTBEATS}{server}"), None, When::Always).await
     }
 
-    /// The nodes as people are shown them, at `now_unix_s`.
+    /// Returns the nodes for display, with their readiness at `now_unix_s`.
     pub fn views(&self, now_unix_s: u64) -> Vec<NodeView> {
         let heard = self.heartbeats();
         let view = |(name, node): (String, NodeRecord)| {
@@ -232,7 +233,7 @@ impl Records {
         self.nodes().into_iter().map(view).collect()
     }
 
-    /// The supervisors of all servers, `host:port`.
+    /// Returns the `host:port` of each server's supervisor.
     pub fn supervisors(&self) -> Vec<String> {
         let address =
             |node: NodeRecord| node.supervisor_url.strip_prefix("https://").map(str::to_owned);
@@ -259,7 +260,7 @@ impl Records {
     }
 }
 
-/// Seconds since 1970.
+/// Returns the seconds since the Unix epoch.
 pub fn unix_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
@@ -270,7 +271,7 @@ fn encode<T: Serialize>(value: &T) -> Result<Bytes, RecordError> {
         .map_err(|error| RecordError::Encode(error.to_string()))
 }
 
-/// A record that cannot be read counts as absent; it was written by a newer version.
+/// Decodes a record. An unreadable one was written by a newer version and counts as absent.
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }

@@ -1,9 +1,9 @@
-//! `server --cluster-reset`: this server becomes the only member of a new cluster, with the state of
-//! a snapshot file or with what it holds itself. One-shot, offline, K3s's words.
+//! `server --cluster-reset`: makes this server the only member of a new cluster, with the state
+//! from a snapshot file or from its own data. It runs once, offline, and uses K3s's messages.
 //!
-//! The new data is made complete in `server/db/etcd-reset.part`, named `etcd-reset` when all of it is
-//! on disk, and takes the old one's place by two renames. A reset that died is finished by whoever
-//! starts next, whether that is another reset or the node. The old data is never changed or removed.
+//! The new data is built in `server/db/etcd-reset.part`, renamed to `etcd-reset` once it is fully
+//! on disk, and swapped with the old data by two renames. An interrupted reset is completed by the
+//! next reset or node start. The old data is never changed or deleted.
 
 use std::fs;
 use std::io;
@@ -26,28 +26,28 @@ use crate::secret::Secret;
 use crate::store::fs::{remove_dir_all, remove_file, sync_dir};
 use crate::store::types::{ClusterId, Command, MemberRecord};
 
-/// What was made and is not in its place yet.
+/// The directory of complete data that is not yet in place.
 const STAGED: &str = "etcd-reset";
 
-/// What is being made.
+/// The directory in which the new data is built.
 const PART: &str = "etcd-reset.part";
 
-/// K3s's mark that the membership was reset and the node did not start since.
+/// K3s's marker that the membership was reset and the node has not started since.
 const FLAG: &str = "reset-flag";
 
-/// The replicated record of the clusters that this one took the place of.
+/// The replicated record of the clusters that this one superseded.
 const SUPERSEDES: &str = "cluster/supersedes";
 
-/// K3s's words at the end of a reset.
+/// K3s's message at the end of a reset.
 pub const DONE: &str = "Managed etcd cluster membership has been reset, restart without \
     --cluster-reset flag now. Backup and delete ${datadir}/server/db on each peer etcd server and \
     rejoin the nodes";
 
-/// Resets; returns when all is on disk and in its place.
+/// Performs the reset, and returns once the new data is durable and in place.
 ///
 /// # Errors
-/// The snapshot cannot be used, the token is not the snapshot's, or the disk says no; the data that
-/// was there is as it was.
+/// Fails if the snapshot is unusable, the token does not match it, or a disk operation fails. The
+/// existing data is unchanged.
 pub fn run(config: &ServerConfig) -> Result<(), Failure> {
     if config.node.server.is_some() {
         return Err(Failure::new(
@@ -70,7 +70,8 @@ pub fn run(config: &ServerConfig) -> Result<(), Failure> {
     reset.run()
 }
 
-/// Finishes a reset that died after its data was complete. Gives whether there was one.
+/// Completes a reset that was interrupted after its data was fully written. Returns whether there
+/// was one.
 pub fn finish(data: &DataDir) -> io::Result<bool> {
     let stamp = fence::read(data)?.map(|fence| fence.stamp().to_owned());
     let staged = data.db().join(STAGED);
@@ -81,7 +82,7 @@ pub fn finish(data: &DataDir) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Removes K3s's mark: the node starts normally.
+/// Removes K3s's reset marker, once the node has started normally.
 pub fn forget_flag(data: &DataDir) -> io::Result<()> {
     remove_file(&data.db().join(FLAG))
 }
@@ -89,9 +90,9 @@ pub fn forget_flag(data: &DataDir) -> io::Result<()> {
 struct Reset<'a> {
     config: &'a ServerConfig,
     data: DataDir,
-    /// The fence's name, when a restore from the control machine goes on.
+    /// The fence's restore ID, if the control node is running a restore.
     restore_id: Option<String>,
-    /// In the name of what is set aside.
+    /// The timestamp in the names of backups.
     stamp: String,
     supersedes: Vec<ClusterId>,
 }
@@ -100,7 +101,7 @@ impl Reset<'_> {
     fn run(&self) -> Result<(), Failure> {
         let flag = self.data.db().join(FLAG);
         let path = self.config.cluster_reset_restore_path.as_deref();
-        // The same restore again: what is left of it is done.
+        // If the same restore is repeated, only its remaining steps run.
         let resumed = finish(&self.data).map_err(|error| broken(&error))?;
         let before = self.data.read_identity().map_err(|error| broken(&error))?;
         let same = before.as_ref().is_some_and(|identity| {
@@ -127,7 +128,7 @@ impl Reset<'_> {
         Ok(())
     }
 
-    /// Makes the new data, complete, beside the old.
+    /// Builds the complete new data next to the old.
     fn make(&self, path: Option<&Path>, before: Option<&Identity>) -> Result<(), Failure> {
         let part = self.data.db().join(PART);
         remove_dir_all(&part).map_err(|error| broken(&error))?;
@@ -152,7 +153,7 @@ impl Reset<'_> {
         };
         let mut changes = changes(&loaded, &identity).map_err(|error| broken(&error))?;
         if settings.is_none() {
-            // What comes from etcd never agreed on anything: a cluster begins.
+            // A snapshot from etcd has no cluster settings, so create them as for a new cluster.
             let settings = Settings::first(self.config, &secret).map_err(|error| broken(&error))?;
             let value = serde_json::to_vec(&settings).map_err(|error| broken(&error))?;
             let (key, value) = (SETTINGS.to_owned(), Some(value.into()));
@@ -170,7 +171,7 @@ impl Reset<'_> {
         };
         let revision = write().map_err(|error| broken(&error))?;
         let before = match loaded.cluster {
-            0 => "what came from etcd".to_owned(),
+            0 => "the data from etcd".to_owned(),
             cluster => format!("cluster {cluster:x}"),
         };
         tracing::info!(
@@ -178,7 +179,8 @@ impl Reset<'_> {
             identity.cluster_id,
             identity.member_name
         );
-        // The cluster is down until this program ends, which need not wait for each key to be freed.
+        // Free the state in the background: the cluster is down until this process exits, and the
+        // exit need not wait for it.
         std::thread::spawn(|| drop(loaded));
         Ok(())
     }
@@ -203,14 +205,14 @@ impl Reset<'_> {
                 ExitCode::BadInput,
                 format!("there is nothing to reset: {} has no data", self.data.db().display()),
             )
-            .hint("give --cluster-reset-restore-path to begin from a snapshot"));
+            .hint("give --cluster-reset-restore-path to start from a snapshot"));
         };
         let source = Source::Data(&self.data.store(), identity.cluster_id);
         reset::load(source).map_err(|error| broken(&error))
     }
 
-    /// Gives the secret, which must be the one that the state was written under; CAs and token of a server
-    /// without data are made here.
+    /// Returns the secret, which must match the one that the state was written with. Also creates
+    /// the CAs and token of a server without data.
     fn check_token(&self, settings: Option<&Settings>) -> Result<Secret, Failure> {
         let known = files::read_private(&self.data.token()).map_err(|error| broken(&error))?;
         let given = self.config.node.token.as_ref().map(plain);
@@ -218,7 +220,8 @@ impl Reset<'_> {
         let fits = |secret: &Secret| {
             settings.is_none_or(|settings| secrets::matches(&settings.server_secret, secret))
         };
-        // The one on disk counts too: what is configured may be of another time.
+        // Also try the token on disk, because the configured one may predate or postdate a
+        // rotation.
         let secrets = || given.iter().chain(&known);
         if secrets().next().is_none() {
             return Err(Failure::new(
@@ -235,7 +238,7 @@ impl Reset<'_> {
             .hint("a snapshot from before a token rotation needs the token of that time"));
         };
         let authorities = self.authorities()?;
-        // The snapshot's cluster may have another.
+        // The snapshot's cluster may have a different agent token.
         bundle::forget_agent_token(&self.data).map_err(|error| broken(&error))?;
         bundle::write_token(&self.data, authorities.server.certificate(), secret)
             .map_err(|error| broken(&error))?;
@@ -251,7 +254,7 @@ impl Reset<'_> {
         tree.create_authorities().map_err(|error| broken(&error))
     }
 
-    /// Every cluster that this one takes the place of.
+    /// Returns all clusters that the new one supersedes.
     fn superseded(&self, loaded: &Loaded, before: Option<&Identity>) -> Vec<ClusterId> {
         let recorded = loaded.state.system(SUPERSEDES);
         let recorded: Vec<String> = recorded.and_then(|json| parse(&json)).unwrap_or_default();
@@ -259,14 +262,14 @@ impl Reset<'_> {
         all.extend(recorded.iter().filter_map(hex));
         all.extend(before.iter().flat_map(|identity| identity.supersedes.clone()));
         all.extend(before.map(|identity| identity.cluster_id));
-        // An etcd's database does not say whose it is.
+        // An etcd database does not record its cluster ID.
         all.extend(Some(loaded.cluster).filter(|cluster| *cluster != 0));
         all.sort_unstable();
         all.dedup();
         all
     }
 
-    /// A copy of the certificates, as K3s makes it.
+    /// Backs up the certificates, as K3s does.
     fn back_up_certificates(&self) -> io::Result<()> {
         let to = self.data.path().join(format!("server/tls-{}", self.stamp));
         if to.exists() {
@@ -280,7 +283,7 @@ impl Reset<'_> {
     }
 }
 
-/// The staged directory, which is a store's directory under another name.
+/// The staging directory, which has the layout of a store directory.
 struct StagedDir<'a>(&'a Path);
 
 impl StagedDir<'_> {
@@ -291,7 +294,8 @@ impl StagedDir<'_> {
     }
 }
 
-/// What has to be different in the state: the servers of before are forgotten, each joins anew.
+/// Returns the commands that adapt the state: the previous servers are removed, because each joins
+/// as a new member.
 fn changes(loaded: &Loaded, identity: &Identity) -> io::Result<Vec<Command>> {
     let mut changes = Vec::new();
     let mut put = |key: String, value| {
@@ -311,7 +315,7 @@ fn changes(loaded: &Loaded, identity: &Identity) -> io::Result<Vec<Command>> {
     Ok(changes)
 }
 
-/// Moves the old data aside and the staged data to its place.
+/// Moves the old data aside and the staged data into place.
 fn put_in_place(data: &DataDir, stamp: &str) -> io::Result<()> {
     let old = data.store();
     if old.exists() {
@@ -324,7 +328,7 @@ fn put_in_place(data: &DataDir, stamp: &str) -> io::Result<()> {
     sync_dir(&data.db())
 }
 
-/// `path`, or with a number behind it when something is there.
+/// Returns `path`, with a numeric suffix if it already exists.
 fn free(path: PathBuf) -> PathBuf {
     let numbered = |n: u32| PathBuf::from(format!("{}.{n}", path.display()));
     if !path.exists() {
@@ -333,7 +337,7 @@ fn free(path: PathBuf) -> PathBuf {
     (1..1000).map(numbered).find(|path| !path.exists()).unwrap_or(path)
 }
 
-#[expect(clippy::ptr_arg, reason = "it is mapped over strings")]
+#[expect(clippy::ptr_arg, reason = "it is passed to iterator adapters over `&String`")]
 fn hex(text: &String) -> Option<ClusterId> {
     ClusterId::from_str_radix(text, 16).ok()
 }

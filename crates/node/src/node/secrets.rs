@@ -1,4 +1,5 @@
-//! Secrets that are only ever compared: kept as salted hashes, and guesses are slowed down.
+//! Secrets that are only ever compared: they are stored as salted hashes, and guesses are
+//! rate-limited.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -14,26 +15,26 @@ use crate::secret::Secret;
 const ALGORITHM: pbkdf2::Algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
 const NAME: &str = "pbkdf2-sha256";
 
-/// Rounds of hashing. Generated secrets have 128 bits, which no number of guesses finds; this is for
-/// those that a person chose.
+/// The number of hashing rounds. Generated secrets have 128 bits and cannot be guessed; this
+/// protects those that a user chose.
 const ROUNDS: NonZeroU32 = NonZeroU32::MIN.saturating_add(19_999);
 
 /// Longest secret that is compared, in bytes.
 const SECRET_BYTES_MAX: usize = 1024;
 
-/// First answer to a wrong secret is delayed by so much, each further one by twice the last, …
+/// The delay of the response to the first wrong secret. Each further failure doubles it.
 const DELAY_FIRST: Duration = Duration::from_millis(200);
 
-/// … up to this.
+/// The maximum delay.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// A source that was quiet for so long starts afresh.
+/// The idle time after which a source's failures are forgotten.
 const FORGET_AFTER: Duration = Duration::from_secs(10 * 60);
 
-/// Sources that are remembered; beyond, the oldest is forgotten.
+/// The maximum number of tracked sources. Beyond it, the oldest is evicted.
 const SOURCES_MAX: usize = 4096;
 
-/// A salted hash of `secret`, as text.
+/// Returns a salted hash of `secret` as text.
 pub fn hash(secret: &Secret) -> Result<String, TokenError> {
     let mut salt = [0_u8; 16];
     getrandom::fill(&mut salt).map_err(|_| TokenError::Random)?;
@@ -42,7 +43,7 @@ pub fn hash(secret: &Secret) -> Result<String, TokenError> {
     Ok(format!("{NAME}${ROUNDS}${}${}", hex::encode(salt), hex::encode(out)))
 }
 
-/// Whether `secret` is the one that was hashed. Takes the same time whatever the difference.
+/// Returns whether `secret` matches the hash, comparing in constant time.
 pub fn matches(hashed: &str, secret: &Secret) -> bool {
     if secret.expose().len() > SECRET_BYTES_MAX {
         return false;
@@ -62,14 +63,14 @@ pub fn matches(hashed: &str, secret: &Secret) -> bool {
     pbkdf2::verify(ALGORITHM, rounds, &salt, secret, &expected).is_ok()
 }
 
-/// Remembers who gave wrong secrets, by address.
+/// Tracks failed authentication attempts by source address.
 #[derive(Debug, Default)]
 pub struct Guard {
     failures: Mutex<HashMap<IpAddr, (u32, Instant)>>,
 }
 
 impl Guard {
-    /// Notes a wrong secret from `source` and says how long its answer must wait.
+    /// Records a wrong secret from `source`, and returns the delay for the response.
     pub fn failed(&self, source: IpAddr, now: Instant) -> Duration {
         let mut failures = self.failures.lock();
         failures.retain(|_, (_, last)| now.saturating_duration_since(*last) < FORGET_AFTER);
@@ -86,7 +87,7 @@ impl Guard {
         delay
     }
 
-    /// Forgets the wrong secrets of `source`: it gave a right one.
+    /// Clears the failures of `source` after a correct secret.
     pub fn succeeded(&self, source: IpAddr) {
         self.failures.lock().remove(&source);
     }

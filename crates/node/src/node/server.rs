@@ -1,4 +1,4 @@
-//! A server, from its configuration to a ready voter and back to a clean stop.
+//! Runs a server: startup from its configuration to a ready voter, and graceful shutdown.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -40,13 +40,13 @@ use crate::secret::Secret;
 use crate::store::state::State;
 use crate::store::types::{ClusterId, MemberRecord};
 
-/// How often the way to readiness is looked at.
+/// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often the log says that it is still on the way: K3s's 5 s.
+/// The interval between log messages while the server is not ready: 5 s, as in K3s.
 const COMPLAIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A server that runs.
+/// A running server.
 pub struct Server {
     context: Arc<Context>,
     data: DataDir,
@@ -54,17 +54,17 @@ pub struct Server {
     tasks: TaskTracker,
 }
 
-/// Who the server is, and with which certificates and secrets.
+/// The server's identity and the cluster's CAs.
 struct Found {
     identity: Identity,
     authorities: Authorities,
 }
 
 impl Server {
-    /// Starts a server: as the member it was, of a new cluster, or by joining one. Returns when it
-    /// listens; [`Self::ready`] waits until it serves.
+    /// Starts a server from its existing data, as a new cluster, or by joining one. Returns once it
+    /// is listening; [`Self::ready`] waits until it serves requests.
     pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, Failure>> {
-        // Boxed, so that it is compiled here and not by who awaits it.
+        // Boxed so that the future is compiled in this crate rather than in the caller's.
         Box::pin(Self::begin(config))
     }
 
@@ -73,7 +73,7 @@ impl Server {
         prepare(&data).map_err(|error| broken(&error))?;
         fence::check(&data)?;
         if reset::finish(&data).map_err(|error| broken(&error))? {
-            tracing::info!("a reset that was left half done is finished");
+            tracing::info!("completed an interrupted reset");
         }
         host::check_ports(&addresses(&config))?;
         let password = host::node_password(&data.node_password())?;
@@ -139,8 +139,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Waits until it is a voter that sees a leader and has caught up; from then on its identity
-    /// says so. Fails when the member was removed or its consensus stopped.
+    /// Waits until the server is a voter that sees a leader and has caught up, then records that in
+    /// its identity. Fails if the member was removed or its consensus stopped.
     pub async fn ready(&self) -> Result<(), Failure> {
         let mut complained = tokio::time::Instant::now();
         loop {
@@ -150,7 +150,7 @@ impl Server {
                 Ok(())
                     if !self.context.keys.has_agent_token().map_err(|error| broken(&error))? =>
                 {
-                    "the token for agents is not told yet".to_owned()
+                    "the agent token has not been published yet".to_owned()
                 }
                 Ok(()) if self.context.records.node(&self.context.node_name).is_some() => break,
                 Ok(()) => "this node has not been registered yet".to_owned(),
@@ -170,8 +170,8 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until the member's consensus ends for good, and says why. A removed member writes its
-    /// tombstone and waits to be restarted.
+    /// Waits until the member's consensus stops permanently, and returns the reason. A removed
+    /// member writes its tombstone and waits to be restarted.
     pub async fn ended(&self) -> Failure {
         let mut status = self.context.consensus.status();
         let mut told = false;
@@ -195,9 +195,9 @@ impl Server {
         }
     }
 
-    /// Hands leadership over, ends what is under way and leaves everything on disk.
+    /// Transfers leadership, finishes in-flight work and flushes everything to disk.
     pub async fn stop(self) {
-        // A restore stops all that it has fenced.
+        // A restore stops all servers that it has fenced.
         if fence::read(&self.data).is_ok_and(|fence| fence.is_some_and(|fence| fence.is_closed())) {
             self.context.consensus.all_stop();
         }
@@ -208,12 +208,12 @@ impl Server {
         self.context.consensus.shutdown().await;
     }
 
-    /// What the server knows.
+    /// Returns the server's shared state.
     pub fn context(&self) -> &Arc<Context> {
         &self.context
     }
 
-    /// Whether clients that ask for the members find this one.
+    /// Returns whether this member's client URLs appear in the member list.
     fn is_published(&self) -> bool {
         let record = self.context.state.member(self.context.identity.member_id);
         record.is_some_and(|record| !record.client_urls.is_empty())
@@ -226,7 +226,7 @@ impl Server {
                 ExitCode::Error,
                 "this server was removed from the cluster before it was ready",
             )
-            .hint("restart it to join again under a fresh number"));
+            .hint("restart it to join again with a new member ID"));
         }
         self.check_failed()
     }
@@ -241,7 +241,7 @@ impl Server {
         }
     }
 
-    /// Opens supervisor and client API.
+    /// Starts serving the supervisor and the client API.
     async fn open(&self, config: &ServerConfig, metrics: Arc<Metrics>) -> Result<(), Failure> {
         let serving = |auth| self.context.keys.answering(auth);
         let optional = serving(tls::ClientAuth::Optional).map_err(|error| broken(&error))?;
@@ -271,7 +271,7 @@ impl Server {
         Ok(())
     }
 
-    /// What a new cluster agrees on; `None` when the cluster has begun.
+    /// Returns the settings for a new cluster, or `None` if the cluster already exists.
     fn settings(&self, config: &ServerConfig) -> Result<Option<Settings>, Failure> {
         if !boot::initializes(&self.context.identity) {
             return Ok(None);
@@ -283,7 +283,7 @@ impl Server {
     }
 }
 
-/// Takes and keeps this server's snapshots.
+/// Creates this server's snapshot manager.
 fn keeper(
     config: &ServerConfig,
     data: &DataDir,
@@ -294,7 +294,7 @@ fn keeper(
     Arc::new(Keeper::new(name, identity.cluster_id, Arc::clone(state), data, snapshots))
 }
 
-/// Decides how to start, and does what comes before the store.
+/// Decides how to start, and performs the steps that precede starting the store.
 async fn find_self(
     config: &ServerConfig,
     data: &DataDir,
@@ -327,7 +327,7 @@ async fn find_self(
     }
 }
 
-/// Joins. Only then older copies of what this server held before may go.
+/// Joins the cluster. Old store backups are pruned only after the join succeeds.
 async fn enter(
     config: &ServerConfig,
     data: &DataDir,
@@ -339,19 +339,19 @@ async fn enter(
     match data.prune_aside() {
         Ok(removed) => {
             for path in removed {
-                tracing::info!("{}, set aside long ago, is removed", path.display());
+                tracing::info!("removed the old data backup {}", path.display());
             }
         }
-        Err(error) => tracing::warn!(%error, "cannot remove what was set aside long ago"),
+        Err(error) => tracing::warn!(%error, "cannot remove old data backups"),
     }
     Ok(Found { identity, authorities })
 }
 
-/// CAs, token and identity of a new cluster. The identity comes last: without it, another start
-/// does this again with the CAs and the token that are there.
+/// Creates the CAs, token and identity of a new cluster. The identity is written last, so an
+/// interrupted start repeats this step and reuses the existing CAs and token.
 fn bootstrap(config: &ServerConfig, data: &DataDir, implicit: bool) -> Result<Found, Failure> {
     if implicit {
-        tracing::info!("neither --cluster-init nor --server is set: beginning a cluster of one");
+        tracing::info!("neither --cluster-init nor --server is set: creating a single-node cluster");
     }
     tracing::info!("Managed etcd cluster initializing");
     let tree = data.tree();
@@ -428,12 +428,13 @@ fn raft_options(
     })
 }
 
-/// The supervisor is for everybody: the bind address as it is, unspecified included.
+/// Returns the supervisor's addresses. It serves everyone, so the bind address is used as is, even
+/// if unspecified.
 fn supervisor_addresses(config: &ServerConfig) -> Vec<SocketAddr> {
     vec![SocketAddr::new(config.bind_address, config.https_listen_port)]
 }
 
-/// All that the server will listen on.
+/// Returns all addresses that the server will listen on.
 fn addresses(config: &ServerConfig) -> Vec<SocketAddr> {
     let mut all: BTreeSet<SocketAddr> = supervisor_addresses(config).into_iter().collect();
     all.extend(config.listen(CLIENT_PORT));
@@ -453,7 +454,8 @@ async fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, Failure> {
     Ok(listeners)
 }
 
-/// Another cluster took the place of this one: this server fences itself, and ends.
+/// Fences this server because another cluster has superseded its own, and returns the error to exit
+/// with.
 fn superseded(data: &DataDir, by: ClusterId) -> Failure {
     tracing::error!("this server's cluster was restored as cluster {by:x}: it fences itself");
     let fenced = fence::superseded(data, by).map_err(|error| broken(&error));
@@ -463,7 +465,7 @@ fn superseded(data: &DataDir, by: ClusterId) -> Failure {
     }
 }
 
-/// A failure of the start, with its causes.
+/// Converts a startup error and its causes into a `Failure`.
 fn broken(error: &dyn std::error::Error) -> Failure {
     Failure::new(ExitCode::Error, chain(error))
 }

@@ -1,5 +1,5 @@
-//! What a server does beside answering: it writes what a new cluster agreed on, tells a new token for
-//! agents, registers its own node, and writes heartbeats.
+//! A server's background tasks: writing a new cluster's settings, publishing a new agent token,
+//! registering its own node, and writing heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use crate::limits::PEER_PORT;
 use crate::secret::Secret;
 use crate::store::state::State;
 
-/// How long to wait before a write is tried again.
+/// The delay before a write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often memory is given back that no command gave back.
+/// The interval at which memory is released that no command has released.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many changes at a time, between which commands are let in.
+/// The number of changes trimmed per step. Commands can run between steps.
 const TRIM_STEP: usize = 1000;
 
-/// Keeps the server's own records until `stop`.
+/// Maintains the server's own records until `stop` is cancelled.
 pub async fn keep(
     context: Arc<Context>,
     config: ServerConfig,
@@ -35,7 +35,7 @@ pub async fn keep(
 ) {
     let work = async {
         until_done("settings", || begin(&context, settings.as_ref())).await;
-        until_done("the token for agents", || agent_token::tell(&context, &config)).await;
+        until_done("the agent token", || agent_token::tell(&context, &config)).await;
         until_done("registration", || register(&context, &config, &password)).await;
         heartbeats(&context).await;
     };
@@ -46,7 +46,7 @@ pub async fn keep(
     }
 }
 
-/// Tries until it is done; says why not only now and then.
+/// Retries `work` until it succeeds, logging only every twentieth failure.
 async fn until_done<F>(what: &str, mut work: impl FnMut() -> F)
 where
     F: Future<Output = Result<(), String>>,
@@ -68,7 +68,7 @@ async fn begin(context: &Context, settings: Option<&Settings>) -> Result<(), Str
     }
 }
 
-/// Writes the node as it is now, and the peer URL if the address has changed.
+/// Writes the node's current record, and its peer URL if the address has changed.
 async fn register(
     context: &Context,
     config: &ServerConfig,
@@ -100,8 +100,8 @@ async fn register(
         labels: about.labels,
         taints: about.taints,
     };
-    // The first heartbeat comes before the record: a node that is seen is a node that is ready. It
-    // replaces what this server wrote before it was restarted, so that is taken over.
+    // Write the first heartbeat before the record, so that a visible node is always ready. The
+    // write replaces this server's pre-restart heartbeats, so merge those first.
     context.remember();
     let pulse = context.take_pulse();
     let beat = context.records.put_heartbeats(&context.node_name, &pulse).await;
@@ -113,8 +113,8 @@ async fn register(
     written.map_err(|error| error.to_string())
 }
 
-/// Gives back the memory of what compactions forgot, a little at a time. Applying commands does so
-/// too, but few may come after a compaction.
+/// Incrementally releases the memory of compacted versions. Applying commands also does this, but
+/// few commands may follow a compaction.
 async fn trim(state: &State) {
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;
@@ -129,7 +129,7 @@ async fn heartbeats(context: &Context) {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         let pulse = context.take_pulse();
         if let Err(error) = context.records.put_heartbeats(&context.node_name, &pulse).await {
-            tracing::debug!(%error, "heartbeats were not written");
+            tracing::debug!(%error, "cannot write heartbeats");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whole clusters in this process, each node on a loopback address of its own.
+//! Tests of whole clusters in this process, with each node on its own loopback address.
 
 mod resets;
 
@@ -21,13 +21,13 @@ use crate::raft::api::ConsensusError;
 use crate::secret::Secret;
 use crate::store::types::{Command, KeyRange, Put, RangeQuery};
 
-/// Generous: the tests run beside others on small machines.
+/// A generous timeout, because the tests run concurrently on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// One test's addresses and directories.
 struct Site {
     directory: tempfile::TempDir,
-    /// `127.a.b.`, of this process and test alone.
+    /// The address prefix `127.a.b.`, unique to this process and test.
     network: String,
 }
 
@@ -39,7 +39,7 @@ impl Site {
         Self { directory: tempfile::tempdir().unwrap(), network }
     }
 
-    /// The address of node `number`, below 10.
+    /// Returns the address of node `number`, which must be below 10.
     fn address(&self, number: u32) -> String {
         format!("{}{number}", self.network)
     }
@@ -82,7 +82,7 @@ impl Site {
         }
     }
 
-    /// The token that the first server wrote.
+    /// Returns the token that the first server wrote.
     fn token(&self) -> String {
         std::fs::read_to_string(self.data(1).token()).unwrap()
     }
@@ -98,7 +98,7 @@ impl Site {
     }
 }
 
-/// Writes a key. A write that is under way when the leader goes may fail with it, and is made again.
+/// Writes a key. A write that is in flight when the leader is lost may fail, and is retried.
 async fn put(server: &Server, key: &'static str) {
     let put = Command::Put(Put { key: key.into(), value: "value".into(), ..Put::default() });
     let propose = async || server.context().consensus.propose(put.clone()).await;
@@ -122,7 +122,7 @@ async fn has(server: &Server, key: &'static str) -> bool {
 async fn until<F: Future<Output = bool>>(mut what: impl FnMut() -> F) {
     let end = tokio::time::Instant::now() + PATIENCE;
     while !what().await {
-        assert!(tokio::time::Instant::now() < end, "it never came to hold");
+        assert!(tokio::time::Instant::now() < end, "the condition did not hold before the timeout");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -140,7 +140,7 @@ async fn a_server_is_the_same_member_after_a_restart_whatever_its_flags() {
     assert_eq!(disk.ca_hash.as_ref(), Some(&before.ca_hash));
     server.stop().await;
 
-    // Another address would be asked if the data did not decide.
+    // The server would contact this address if its data did not take precedence.
     let elsewhere = [("server", "https://127.0.0.2:1"), ("token", "other")];
     let server = site.start(1, &elsewhere).await.unwrap();
     assert!(has(&server, "a").await);
@@ -171,7 +171,7 @@ async fn another_token_for_agents_at_a_restart_is_the_clusters_from_then_on() {
     server.stop().await;
 }
 
-/// Reads every file under `directory` and looks for `secret`.
+/// Asserts that no file under `directory` contains `secret`.
 fn no_secret_in(directory: &Path, secret: &[u8]) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -211,12 +211,12 @@ async fn three_servers_and_an_agent_live_through_losses() {
     assert_ne!(site.view(2, SUPERVISOR_PORT).await.member_id, lost);
     assert!(has(&two, "a").await && has(&two, "b").await);
 
-    // The first one goes, and with it the address that all were told.
+    // Stop the first server, whose address all the others were configured with.
     one.stop().await;
     put(&three, "c").await;
     until(|| async {
         let view = site.view(4, AGENT_HEALTH_PORT).await;
-        // Another one is down, too, as long as it does not answer in a second.
+        // Another member also appears down whenever it takes over a second to respond.
         let down: Vec<_> = view.members.iter().filter(|member| !member.healthy).collect();
         let is_alone = down.len() == 1 && down[0].name.starts_with("server1-");
         view.ready && (view.members.len(), view.nodes.len()) == (3, 4) && is_alone
@@ -253,7 +253,7 @@ async fn a_removed_server_says_so_and_comes_back_under_another_number() {
         "this server was removed from the cluster"
     );
     ended.abort();
-    // A cancelled task gives its share of the server back.
+    // Awaiting the cancelled task drops its reference to the server.
     let _ = ended.await;
     Arc::into_inner(two).unwrap().stop().await;
 
@@ -286,7 +286,7 @@ async fn a_join_of_another_cluster_leaves_nothing_behind() {
     one.stop().await;
     stranger.stop().await;
 
-    // What the cluster runs with now counts, not what it began with.
+    // The cluster's current settings apply, not its initial ones.
     let one = site.start(1, &[("etcd-arg", "heartbeat-interval=150")]).await.unwrap();
     site.start(2, &slow).await.unwrap().stop().await;
     one.stop().await;

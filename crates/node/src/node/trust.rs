@@ -1,5 +1,5 @@
-//! First contact with a cluster: the CA is fetched without trust and believed only when its hash is
-//! the one in the token. Nothing secret is sent before that.
+//! First contact with a cluster: the CA is fetched without verification, and is trusted only if its
+//! hash matches the token. No secret is sent before that.
 
 use std::time::Duration;
 
@@ -9,62 +9,62 @@ use std::sync::Arc;
 use super::http::{Connector, HttpError};
 use crate::pki::{PkiError, Token, TokenError, tls};
 
-/// How long one request may take: K3s's 10 s.
+/// The timeout for one request: 10 s, as in K3s.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a join may take on the server, which adds a member meanwhile.
+/// The timeout for a join request, during which the server adds a member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a cluster is not trusted.
+/// The reason that a cluster is not trusted.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     /// The CA could not be fetched.
     #[error("failed to get CA certs: {0}")]
     Fetch(#[from] HttpError),
-    /// The server answered something else.
-    #[error("failed to get CA certs: it answers {0}")]
+    /// The server responded with an unexpected status.
+    #[error("failed to get CA certs: the server responded with status {0}")]
     Answer(u16),
-    /// The pin does not hold.
+    /// The CA does not match the token's hash.
     #[error(transparent)]
     Pin(#[from] TokenError),
-    /// What came is not a CA.
+    /// The response is not a CA certificate.
     #[error("CA cert validation failed: {0}")]
     Content(#[from] PkiError),
 }
 
 impl TrustError {
-    /// Whether another try may help.
+    /// Returns whether a retry may succeed.
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Fetch(_) | Self::Answer(_))
     }
 }
 
-/// A cluster whose CA is the token's.
+/// A cluster whose CA matches the token.
 #[derive(Clone)]
 pub struct Trusted {
     /// The CA, PEM.
     pub ca: String,
-    /// Asks its servers, whose certificates are checked against that CA and their host name.
+    /// A connector that verifies the cluster's servers against that CA and their host name.
     pub connector: Connector,
     config: Arc<ClientConfig>,
 }
 
 impl Trusted {
-    /// Asks with another limit of time.
+    /// Returns a connector with a custom timeout.
     pub fn asking_for(&self, timeout: Duration) -> Connector {
         Connector::tls(Arc::clone(&self.config), timeout)
     }
 
-    /// Asks with the time that a join may take.
+    /// Returns a connector with the timeout for a join.
     pub fn patient(&self) -> Connector {
         Connector::tls(Arc::clone(&self.config), JOIN_TIMEOUT)
     }
 }
 
-/// Fetches the CA from `authority` (`host:port`) and checks it against the token. The pin is
-/// checked always, whatever CAs the host trusts.
+/// Fetches the CA from `authority` (`host:port`) and checks it against the token. The hash is
+/// always checked, regardless of the host's trust store.
 pub async fn establish(authority: &str, token: &Token) -> Result<Trusted, TrustError> {
-    // Asked for before anybody is: a token without a pin proves nothing.
+    // Check this before contacting anyone: a token without a CA hash cannot verify a server.
     if token.ca_hash.is_none() {
         return Err(TokenError::NoHash.into());
     }
@@ -79,7 +79,7 @@ pub async fn establish(authority: &str, token: &Token) -> Result<Trusted, TrustE
     trusting(ca)
 }
 
-/// For a CA that was checked before and kept.
+/// Trusts a CA that was previously verified and saved.
 pub fn trusting(ca: String) -> Result<Trusted, TrustError> {
     let config = tls::client(&ca, None, &[])?;
     Ok(Trusted { ca, connector: Connector::tls(Arc::clone(&config), TIMEOUT), config })

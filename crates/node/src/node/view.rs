@@ -1,4 +1,4 @@
-//! The cluster as this server sees it, for `/v1-k3sup/status`.
+//! Builds this server's view of the cluster for `/v1-k3sup/status`.
 
 use futures::future::join_all;
 
@@ -13,7 +13,8 @@ use crate::raft::api::RaftStatus;
 use crate::rpc::disk::Disk;
 use crate::store::types::{AlarmKind, MemberRecord};
 
-/// Takes the view. Asks every other member's supervisor, all at once and for a short while.
+/// Builds the view, querying the supervisors of all other members concurrently with a short
+/// timeout.
 pub async fn cluster(context: &Context) -> ClusterView {
     let (ready, (members, snapshots)) = futures::join!(context.ready(), told(context));
     let status = context.consensus.status().borrow().clone();
@@ -28,7 +29,7 @@ pub async fn cluster(context: &Context) -> ClusterView {
         cluster_id: format!("{:x}", context.identity.cluster_id),
         member_id: format!("{:x}", context.identity.member_id),
         node_name: context.node_name.clone(),
-        // While this member is not ready it may still hear of a leader that is cut off itself.
+        // A member that is not ready may still see a leader that is itself partitioned.
         leader_id: status.leader.filter(|_| ready.is_ok()).map(|id| format!("{id:x}")),
         ready: ready.is_ok(),
         not_ready_reason: ready.err(),
@@ -43,7 +44,7 @@ pub async fn cluster(context: &Context) -> ClusterView {
     }
 }
 
-/// How this member stands.
+/// Returns this member's own status.
 pub fn own(context: &Context) -> MemberSelf {
     let status = context.consensus.status().borrow().clone();
     MemberSelf {
@@ -55,12 +56,12 @@ pub fn own(context: &Context) -> MemberSelf {
     }
 }
 
-/// The members with how each stands.
+/// Returns the members with their status.
 pub async fn members(context: &Context) -> Vec<MemberView> {
     told(context).await.0
 }
 
-/// The members with how each stands, and how the snapshots of those stand that told.
+/// Returns the members with their status, and the snapshot status of those that responded.
 async fn told(context: &Context) -> (Vec<MemberView>, Vec<SnapshotStanding>) {
     let status = context.consensus.status().borrow().clone();
     let records = context.state.members();
@@ -90,7 +91,8 @@ fn member(
     answer: Option<MemberSelf>,
     furthest: Option<u64>,
 ) -> MemberView {
-    // What the leader knows counts; else how far a member says it is behind the furthest.
+    // Prefer the leader's match index. Otherwise compare the member's reported index with the most
+    // advanced one.
     let told = answer.as_ref().and_then(|own| Some(furthest?.saturating_sub(own.applied_index)));
     let matched = status.matched.get(&record.id);
     let lag = matched.map(|index| status.last_log_index.saturating_sub(*index)).or(told);

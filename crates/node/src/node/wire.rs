@@ -1,7 +1,7 @@
-//! What travels between nodes as JSON: join, registration, heartbeats.
+//! The JSON messages between nodes: join, registration and heartbeats.
 //!
-//! Secrets in here really travel, unlike [`Secret`] itself: these values are sent only over TLS to
-//! a server whose CA was verified, and are never printed.
+//! Unlike [`Secret`] itself, the secrets here are serialized with their real values. These messages
+//! are sent only over TLS to a server whose CA was verified, and are never printed.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub const PROTOCOL: u32 = 1;
 /// Longest node name and version in a message, in bytes.
 pub const TEXT_BYTES_MAX: usize = 253;
 
-/// A secret that really is written.
+/// A secret that is serialized with its real value.
 #[derive(Clone, Debug)]
 pub struct Sent(pub Secret);
 
@@ -36,14 +36,14 @@ impl<'de> Deserialize<'de> for Sent {
     }
 }
 
-/// What a node says of itself.
+/// The information that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     /// The node's name.
     pub name: String,
-    /// Version of its binary.
+    /// The version of the node's binary.
     pub version: String,
-    /// Its address in the cluster.
+    /// The node's address in the cluster.
     pub internal_ip: String,
     /// `/etc/os-release`'s pretty name.
     pub os_image: String,
@@ -55,43 +55,43 @@ pub struct About {
     pub taints: Vec<String>,
 }
 
-/// A server that wants to become a member.
+/// A server's request to become a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// [`PROTOCOL`].
     pub protocol: u32,
     /// The node.
     pub about: About,
-    /// Proves the node's name.
+    /// The secret that proves ownership of the node name.
     pub password: Sent,
-    /// The number it chose by chance and keeps while it tries.
+    /// The random member ID that the server chose, which stays the same across retries.
     #[serde(with = "hex_number")]
     pub member_id: u64,
-    /// The name it chose.
+    /// The member name that the server chose.
     pub member_name: String,
-    /// Where members reach it.
+    /// The server's peer URLs.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The server's client URLs.
     pub client_urls: Vec<String>,
-    /// Its supervisor.
+    /// The URL of the server's supervisor.
     pub supervisor_url: String,
-    /// What must be equal on all servers: flag and value.
+    /// The flags and values that must be equal on all servers.
     pub critical: Vec<(String, String)>,
-    /// The agents' token it was configured with.
+    /// The agent token that the server was configured with.
     pub agent_token: Option<Sent>,
 }
 
-/// The answer to a [`JoinRequest`].
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinAnswer {
-    /// The cluster's number.
+    /// The cluster ID.
     #[serde(with = "hex_number")]
     pub cluster_id: u64,
     /// The CAs.
     pub authorities: SentAuthorities,
-    /// Names of the members there are, for the log.
+    /// The names of the current members, for logging.
     pub members: Vec<String>,
-    /// Clusters that this one took the place of.
+    /// The clusters that this one superseded.
     #[serde(default, with = "hex_numbers")]
     pub supersedes: Vec<u64>,
 }
@@ -142,56 +142,57 @@ impl TryFrom<SentAuthorities> for Authorities {
     }
 }
 
-/// An agent that registers.
+/// An agent's registration request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RegisterRequest {
     /// [`PROTOCOL`].
     pub protocol: u32,
     /// The node.
     pub about: About,
-    /// Proves the node's name.
+    /// The secret that proves ownership of the node name.
     pub password: Sent,
-    /// PEM of the public key that the agent's certificate is to be for.
+    /// The PEM public key for which the agent's certificate is issued.
     pub public_key: String,
 }
 
-/// The answer to a [`RegisterRequest`].
+/// The response to a [`RegisterRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RegisterAnswer {
     /// The agent's certificate.
     pub certificate: String,
-    /// The CAs to believe servers with; empty from older servers.
+    /// The CAs for verifying servers; empty from older servers.
     #[serde(default)]
     pub ca: String,
-    /// The servers there are.
+    /// The current servers.
     pub servers: Servers,
 }
 
-/// The servers there are; also the answer to a heartbeat.
+/// The current servers. This is also the response to a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Servers {
     /// Supervisors, `host:port`.
     pub supervisors: Vec<String>,
-    /// A mark of the CAs that are believed and that signs agents' certificates; another one than at
-    /// registration says that it is time to register again. Empty from older servers.
+    /// A fingerprint of the trusted server CAs and of the CA that signs agent certificates. If it
+    /// differs from the one at registration, the agent must register again. Empty from older
+    /// servers.
     #[serde(default)]
     pub trust: String,
 }
 
-/// How a member stands, as it tells other servers.
+/// A member's status, as reported to other servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberSelf {
-    /// Member number.
+    /// The member ID.
     #[serde(with = "hex_number")]
     pub member_id: u64,
     /// Last applied index.
     pub applied_index: u64,
-    /// Size of its store in bytes.
+    /// The size of the member's store in bytes.
     pub db_bytes: u64,
-    /// How its snapshots stand; older versions do not tell.
+    /// The member's snapshot status; absent from older versions.
     #[serde(default)]
     pub snapshots: Option<SnapshotStanding>,
-    /// Version of its binary.
+    /// The version of the member's binary.
     pub version: String,
 }

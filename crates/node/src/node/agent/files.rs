@@ -1,4 +1,4 @@
-//! What an agent keeps under `<data-dir>/agent`.
+//! The agent's files under `<data-dir>/agent`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ const KEY: &str = "client.key";
 /// The agent's directory.
 pub(super) struct AgentFiles {
     dir: PathBuf,
-    /// The secret that the health endpoint's status asks for.
+    /// The secret that the health server's status endpoint requires.
     pub(super) local_token: Secret,
-    /// Where the secret that proves the node's name is.
+    /// The path of the secret that proves ownership of the node name.
     pub(super) password: PathBuf,
 }
 
 impl AgentFiles {
-    /// Makes the directory, 0700, and what is made once.
+    /// Creates the directory with mode 0700, and the local token if it does not exist.
     pub(super) fn open(data_dir: &Path) -> io::Result<Self> {
         let data = DataDir::new(data_dir);
         files::private_directory(data.path())?;
@@ -42,17 +42,17 @@ impl AgentFiles {
         Ok(Self { dir, local_token, password: data.node_password() })
     }
 
-    /// The list of servers.
+    /// Returns the path of the saved server list.
     pub(super) fn servers(&self) -> PathBuf {
         self.dir.join("etc/k3sup-agent-load-balancer.json")
     }
 
-    /// The cluster's CA as it was once verified.
+    /// Reads the cluster's previously verified CA.
     pub(super) fn ca(&self) -> io::Result<Option<String>> {
         files::read_private(&self.dir.join(CA))
     }
 
-    /// The certificate and its key.
+    /// Reads the certificate and its key.
     pub(super) fn pair(&self) -> io::Result<Option<KeyPairPem>> {
         let certificate = files::read_private(&self.dir.join(CERTIFICATE))?;
         let key = files::read_private(&self.dir.join(KEY))?;
@@ -61,20 +61,22 @@ impl AgentFiles {
             .map(|(certificate, key)| KeyPairPem { certificate, key: Secret::new(key) }))
     }
 
-    /// Keeps what registration gave. The certificate comes last: it says that all else is there.
+    /// Saves the credentials from registration. The certificate is written last, so its presence
+    /// implies that the rest exists.
     pub(super) fn keep(&self, ca: &str, pair: &KeyPairPem) -> io::Result<()> {
         files::write_private(&self.dir.join(CA), ca.as_bytes())?;
         files::write_private(&self.dir.join(KEY), pair.key.expose().as_bytes())?;
         files::write_private(&self.dir.join(CERTIFICATE), pair.certificate.as_bytes())
     }
 
-    /// What the certificate says, for the status.
+    /// Parses the certificate, for the status.
     pub(super) fn facts(&self) -> Option<Facts> {
         Facts::from_pem(&std::fs::read_to_string(self.dir.join(CERTIFICATE)).ok()?).ok()
     }
 }
 
-/// Whether an agent has a certificate from an earlier run: then it starts without a token.
+/// Returns whether the agent has a certificate from an earlier run, in which case it starts without
+/// a token.
 pub fn is_registered(data_dir: &Path) -> bool {
     let dir = DataDir::new(data_dir).agent();
     [CA, CERTIFICATE, KEY].iter().all(|name| dir.join(name).exists())

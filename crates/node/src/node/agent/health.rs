@@ -1,5 +1,5 @@
-//! The agent's health endpoint: plain HTTP on loopback. `/readyz` and `/livez` are for anybody on
-//! the host, `/v1-k3sup/status` for who can read the secret in the data directory.
+//! The agent's health endpoint: plain HTTP on loopback. `/readyz` and `/livez` are open to all
+//! local users; `/v1-k3sup/status` requires the secret from the data directory.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use crate::error::{ExitCode, Failure};
 use crate::pki::token::{ca_hash, split};
 use crate::secret::Secret;
 
-/// How long a connection may live.
+/// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Connections at once.
+/// The maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 32;
 
 pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, Failure> {
@@ -75,7 +75,7 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
     }
 }
 
-/// Whether the caller can read the secret in the data directory.
+/// Returns whether the caller presented the secret from the data directory.
 fn is_local(shared: &Shared, headers: &HeaderMap) -> bool {
     let offered = headers
         .get(header::AUTHORIZATION)
@@ -105,14 +105,14 @@ async fn rotate(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Respon
     }
 }
 
-/// The cluster as a server sees it, with this node's own standing.
+/// Returns a server's view of the cluster, with this node's own readiness.
 async fn view(shared: &Shared) -> ClusterView {
     let answer = shared.ask("GET", "/v1-k3sup/status").await;
     let told = answer.ok().filter(|answer| answer.status == 200);
     let told = told.and_then(|answer| answer.json::<ClusterView>().ok());
     let standing = match &told {
         Some(_) => shared.standing(),
-        None => Err("no server answers".to_owned()),
+        None => Err("no server responds".to_owned()),
     };
     let certificate = shared.files.facts().map(|facts| CertificateView {
         file: "agent/client.crt".to_owned(),

@@ -1,5 +1,5 @@
-//! An agent: registers with the cluster, says every ten seconds that it is there, and gives its
-//! host local ports that always lead to a live server.
+//! The agent: registers with the cluster, sends a heartbeat every ten seconds, and provides local
+//! ports that always forward to a live server.
 
 mod files;
 mod health;
@@ -27,19 +27,19 @@ use files::AgentFiles;
 
 pub use files::is_registered;
 
-/// How long one server may take to answer.
+/// The timeout for a request to one server.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to wait before another try.
+/// The delay before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An agent whose last heartbeat is older is not ready.
 const STALE_AFTER: Duration = Duration::from_secs(20);
 
-/// How often it is looked at whether the certificate lasts.
+/// The interval at which the certificate's expiry is checked.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// An agent that runs.
+/// A running agent.
 pub struct Agent {
     shared: Arc<Shared>,
     balancer: Balancer,
@@ -47,34 +47,34 @@ pub struct Agent {
     tasks: TaskTracker,
 }
 
-/// Who asks servers whether they are ready, as soon as a CA is known.
+/// The connector for readiness checks of servers, which is available once a CA is known.
 type Trust = Arc<Mutex<Option<Connector>>>;
 
-/// What the agent's tasks share.
+/// The state shared by the agent's tasks.
 struct Shared {
     config: AgentConfig,
     files: AgentFiles,
     pool: Arc<Pool>,
     /// The supervisors' port, the same on all servers.
     port: u16,
-    /// The CAs that servers are believed with, PEM.
+    /// The trusted server CAs, as PEM.
     ca: Mutex<String>,
-    /// With the agent's certificate.
+    /// The connector that presents the agent's certificate.
     connector: Mutex<Connector>,
-    /// Without it.
+    /// The connector without a client certificate.
     trust: Trust,
-    /// The servers' mark of their CAs when this agent registered last.
+    /// The fingerprint of the servers' CAs at this agent's last registration.
     mark: Mutex<String>,
     heard: Mutex<Option<Instant>>,
 }
 
 impl Agent {
-    /// Opens the local ports and registers at the first server that answers. An agent that knows
-    /// servers from an earlier run opens the ports first: what runs on this host needs them whether
-    /// or not it can be registered just now. Waits for a server as long as it takes; a refusal is
-    /// an error.
+    /// Opens the local ports and registers with the first server that responds. If servers are
+    /// known from an earlier run, the ports are opened first, because local workloads need them
+    /// even while registration is impossible. Waits indefinitely for a server; a rejection is an
+    /// error.
     pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<Self, Failure>> {
-        // Boxed, so that it is compiled here and not by who awaits it.
+        // Boxed so that the future is compiled in this crate rather than in the caller's.
         Box::pin(Self::begin(config))
     }
 
@@ -121,12 +121,12 @@ impl Agent {
         Ok(Self { shared, balancer, stop, tasks })
     }
 
-    /// The servers it knows of.
+    /// Returns the known servers.
     pub fn servers(&self) -> Vec<String> {
         self.shared.pool.servers()
     }
 
-    /// Closes its ports and ends.
+    /// Closes the ports and stops the agent.
     pub async fn stop(self) {
         self.stop.cancel();
         self.balancer.stop().await;
@@ -136,7 +136,7 @@ impl Agent {
 }
 
 impl Shared {
-    /// Asks the servers in the balancer's order until one answers.
+    /// Sends a request to the servers in the balancer's order until one responds.
     async fn ask(&self, method: &str, path: &str) -> Result<Answer, HttpError> {
         let connector = self.connector.lock().clone();
         let mut last = HttpError::Broken("no server is known".to_owned());
@@ -153,7 +153,7 @@ impl Shared {
         Err(last)
     }
 
-    /// Takes over the list of servers, on disk too when it is another.
+    /// Updates the server list, and saves it to disk if it changed.
     fn learn(&self, servers: &Servers) {
         if servers.supervisors.is_empty() {
             return;
@@ -165,15 +165,15 @@ impl Shared {
         }
         let saved = Saved { server_url: url, server_addresses: servers.supervisors.clone() };
         if let Err(error) = balancer::save(&path, &saved) {
-            tracing::warn!(%error, "the list of servers was not saved");
+            tracing::warn!(%error, "cannot save the server list");
         }
     }
 
-    /// Why the agent is not ready, if so.
+    /// Returns `Ok` if the agent is ready, or else the reason.
     fn standing(&self) -> Result<(), String> {
         match *self.heard.lock() {
             Some(heard) if heard.elapsed() <= STALE_AFTER => Ok(()),
-            _ => Err("no server answers its heartbeats".to_owned()),
+            _ => Err("no server responds to its heartbeats".to_owned()),
         }
     }
 
@@ -181,7 +181,7 @@ impl Shared {
         self.pool.candidates().iter().map(|host| authority(host, self.port)).collect()
     }
 
-    /// Registers again: the node was deleted while it ran.
+    /// Registers again after the node was deleted while running.
     async fn enter_again(&self) -> Result<(), Failure> {
         let servers = self.authorities();
         let ca = self.ca.lock().clone();
@@ -189,7 +189,7 @@ impl Shared {
         self.take_up(&entered)
     }
 
-    /// Gets a new certificate when the one it has will not last long.
+    /// Obtains a new certificate if the current one expires soon.
     async fn renew(&self) -> Result<(), Failure> {
         if !register::is_due(&self.files) {
             return Ok(());
@@ -197,7 +197,7 @@ impl Shared {
         self.certify(false).await
     }
 
-    /// Gets a new certificate, and the CAs of the moment.
+    /// Obtains a new certificate and the current CAs.
     async fn certify(&self, rekey: bool) -> Result<(), Failure> {
         let servers = self.authorities();
         let entered = register::renew(&self.config, &self.files, &servers, rekey).await?;
@@ -222,19 +222,19 @@ impl Shared {
                 self.learn(&servers);
                 let other = !servers.trust.is_empty() && *self.mark.lock() != servers.trust;
                 if other {
-                    tracing::info!("the cluster's CAs are others: registering again");
+                    tracing::info!("the cluster's CAs have changed: registering again");
                     self.certify(false).await.map_err(|failure| failure.message)?;
                 }
             }
             401 | 403 | 410 => self.enter_again().await.map_err(|failure| failure.message)?,
-            status => return Err(format!("it answers {status}: {}", answer.text())),
+            status => return Err(format!("the server responded with status {status}: {}", answer.text())),
         }
         *self.heard.lock() = Some(Instant::now());
         Ok(())
     }
 }
 
-/// Says that the node is there until `stop`.
+/// Sends heartbeats until `stop` is cancelled.
 async fn beat(shared: Arc<Shared>, stop: CancellationToken) {
     let work = async {
         let mut wait = HEARTBEAT_INTERVAL;
@@ -255,11 +255,11 @@ async fn beat(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// Looks after the certificate, once a day.
+/// Checks once a day whether the certificate needs renewal.
 async fn renew(shared: &Shared) {
     loop {
         if let Err(failure) = shared.renew().await {
-            tracing::warn!("the certificate was not renewed: {}", failure.message);
+            tracing::warn!("cannot renew the certificate: {}", failure.message);
         }
         tokio::time::sleep(RENEWAL_INTERVAL).await;
     }
@@ -281,7 +281,8 @@ async fn open(
     Balancer::start(&forwards, Arc::clone(pool), ask).await.map_err(|error| broken(&error))
 }
 
-/// Asks a server's `/readyz`. Until the CA is known no server can be asked, and all count as ready.
+/// Returns a probe of a server's `/readyz`. Until the CA is known, servers cannot be probed and all
+/// count as ready.
 fn ask(port: u16, trust: Trust) -> Ask {
     Arc::new(move |host| {
         let connector = trust.lock().clone();
@@ -296,7 +297,7 @@ fn ask(port: u16, trust: Trust) -> Ask {
     })
 }
 
-/// Without the agent's certificate: readiness is told to everybody.
+/// Builds a connector without the agent's certificate; readiness needs no authentication.
 fn asker(ca: &str) -> Result<Connector, Failure> {
     let config = tls::client(ca, None, &[]).map_err(|error| broken(&error))?;
     Ok(Connector::tls(config, ASK_TIMEOUT))
@@ -307,18 +308,19 @@ fn connector(ca: &str, pair: &KeyPairPem) -> Result<Connector, Failure> {
     Ok(Connector::tls(config, ASK_TIMEOUT))
 }
 
-/// The registration address, which the saved list of servers belongs to.
+/// Returns the registration address, to which the saved server list belongs.
 fn url(config: &AgentConfig) -> String {
     config.node.server.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 
-/// All that the agent will listen on.
+/// Returns all addresses that the agent will listen on.
 fn ports(config: &AgentConfig) -> [SocketAddr; 3] {
     let at = |port| SocketAddr::new(config.bind_address, port);
     [at(config.lb_server_port), at(CLIENT_PORT), health_address(config.bind_address)]
 }
 
-/// The health endpoint speaks plain HTTP and so stays on loopback, whatever the bind address.
+/// Returns the health endpoint's address. It uses plain HTTP, so it stays on loopback regardless of
+/// the bind address.
 fn health_address(bind: IpAddr) -> SocketAddr {
     let address = if bind.is_loopback() { bind } else { IpAddr::V4(Ipv4Addr::LOCALHOST) };
     SocketAddr::new(address, AGENT_HEALTH_PORT)

@@ -1,4 +1,4 @@
-//! How an agent enters a cluster: with the token the first time, with its certificate afterwards.
+//! Agent registration: with the token the first time, and with the agent's certificate afterwards.
 
 use std::time::Duration;
 
@@ -20,31 +20,32 @@ use crate::pki::tree::RENEW_DAYS;
 use crate::pki::{KeyPairPem, PkiError, Token, TokenError, tls};
 use crate::secret::Secret;
 
-/// How long one server may take: it hashes and writes.
+/// The timeout for one server, which has to hash a password and write to the store.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// An agent that is in.
+/// The result of a successful registration.
 pub(super) struct Entered {
     pub(super) ca: String,
     pub(super) pair: KeyPairPem,
     pub(super) servers: Servers,
 }
 
-/// A verified CA, and what the agent shows to its servers.
+/// A verified CA, and the credentials that the agent presents to servers.
 struct Credentials {
     ca: String,
     connector: Connector,
-    /// Tried in order while the answer is that a token is wrong; empty with a certificate.
+    /// The authorization headers, tried in order while the server rejects the token. Empty when a
+    /// certificate is used.
     authorization: Vec<HeaderValue>,
-    /// The certificate is to be for a new key.
+    /// Whether to request the certificate for a new key.
     rekey: bool,
 }
 
-/// Why one server did not take the agent in.
+/// The reason that registration with one server failed.
 enum Attempt {
-    /// Another server, or the same one later, may.
+    /// A retry, or another server, may succeed.
     Again(String),
-    /// None will.
+    /// No server will accept the agent.
     Final(Failure),
 }
 
@@ -54,8 +55,8 @@ impl From<Failure> for Attempt {
     }
 }
 
-/// Registers at the first of the known servers or the configured one that answers; waits for one as
-/// long as it takes. A wrong token, another cluster and a name that is taken are errors.
+/// Registers with the first known or configured server that responds, waiting indefinitely for one.
+/// A wrong token, a different cluster or a name that is already taken is an error.
 pub(super) async fn enter(
     config: &AgentConfig,
     files: &AgentFiles,
@@ -66,7 +67,7 @@ pub(super) async fn enter(
     candidates.extend(configured.filter(|server| !known.contains(server)));
     let mut tries = 0_u32;
     loop {
-        // While it waits the token may be rotated.
+        // Read the token on every attempt, because it may be rotated in the meantime.
         let token = token(config)?;
         let kept = kept(files, token.as_ref())?;
         for authority in &candidates {
@@ -85,7 +86,7 @@ pub(super) async fn enter(
     }
 }
 
-/// Registers once more with the token, for a node that was deleted while it ran.
+/// Registers again with the token, for a node that was deleted while running.
 pub(super) async fn again(
     config: &AgentConfig,
     files: &AgentFiles,
@@ -100,12 +101,13 @@ pub(super) async fn again(
     at_one_of(config, files, servers, &credentials).await
 }
 
-/// Whether the certificate on disk has so few days left that a new one is due.
+/// Returns whether the certificate on disk is due for renewal.
 pub(super) fn is_due(files: &AgentFiles) -> bool {
     files.facts().is_some_and(|facts| facts.days_left(unix_now()) < RENEW_DAYS)
 }
 
-/// Registers once more with the certificate, which gives a new one; with a new key when `rekey`.
+/// Registers again with the current certificate to obtain a new one, for a new key if `rekey` is
+/// set.
 pub(super) async fn renew(
     config: &AgentConfig,
     files: &AgentFiles,
@@ -141,12 +143,12 @@ fn token(config: &AgentConfig) -> Result<Option<Token>, Failure> {
     token.map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))
 }
 
-/// The CA and certificate of an earlier run, unless the token is for another cluster.
+/// Loads the CA and certificate of an earlier run, unless the token is for another cluster.
 fn kept(files: &AgentFiles, token: Option<&Token>) -> Result<Option<Credentials>, Failure> {
     let ca = files.ca().map_err(|error| broken(&error))?;
     let pair = files.pair().map_err(|error| broken(&error))?;
     let Some((ca, pair)) = ca.zip(pair) else { return Ok(None) };
-    // A short token says nothing against a CA that was verified once.
+    // A short token has no hash, so it cannot contradict a previously verified CA.
     let wrong = |token: &Token| matches!(token.check_any_ca(&ca), Err(TokenError::WrongCa { .. }));
     let other = token.is_some_and(wrong);
     if other {
@@ -166,7 +168,7 @@ async fn try_one(
 ) -> Result<Entered, Attempt> {
     if let Some(credentials) = kept {
         match send(config, files, authority, credentials).await {
-            // The node was deleted, or its certificate is over: the token may still do.
+            // The node was deleted or its certificate has expired, but the token may still work.
             Err(Attempt::Final(_)) if token.is_some() => {}
             other => return other,
         }
@@ -187,7 +189,8 @@ async fn try_one(
     send(config, files, authority, &credentials).await
 }
 
-/// A full token says whose it is; the secret of a short one may be the agents' or the servers'.
+/// Builds credentials from a token. A full token names its user; a short token may hold either the
+/// agent or the server secret.
 fn by_token(ca: String, token: &Token) -> Result<Credentials, PkiError> {
     let users: &[&str] = match token.user.as_str() {
         SERVER_USER => &[SERVER_USER],
@@ -225,7 +228,7 @@ async fn send(
     };
     let answer: RegisterAnswer = answer.json().map_err(|error| broken(&error))?;
     let pair = KeyPairPem { certificate: answer.certificate, key };
-    // It came over a connection that the CA known so far vouches for.
+    // The new CA arrived over a connection verified with the previous one.
     let ca = Some(answer.ca).filter(|ca| !ca.is_empty()).unwrap_or_else(|| credentials.ca.clone());
     files.keep(&ca, &pair).map_err(|error| broken(&error))?;
     Ok(Entered { ca, pair, servers: answer.servers })
@@ -252,7 +255,8 @@ async fn ask(
     post(Some(last)).await
 }
 
-/// The key on disk while its certificate lasts, else a new one; with its public half.
+/// Returns a private key and its public key: the key on disk unless its certificate is due for
+/// renewal, or else a new one.
 fn key(files: &AgentFiles) -> Result<(Secret, String), Failure> {
     let pair = files.pair().map_err(|error| broken(&error))?;
     let lasts = |pair: &KeyPairPem| {

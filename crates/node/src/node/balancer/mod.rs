@@ -1,12 +1,12 @@
-//! The agent's client-side load balancer: a local port that always leads to a live server.
+//! The agent's client-side load balancer: a local port that always forwards to a live server.
 //!
-//! As in K3s it fails over, it does not spread: one server is active and stays so until it cannot
-//! be dialled, or does not serve while another does (it hangs, or lost its quorum); then its
-//! connections are closed, so that clients notice at once, and another takes its place. The list of
-//! servers survives a restart.
+//! As in K3s, it fails over rather than spreading load. One server stays active until it cannot be
+//! dialed, or stops serving (it hangs or has lost quorum) while another still serves. Its
+//! connections are then closed, so that clients notice immediately, and another server takes over.
+//! The server list survives a restart.
 //!
-//! It passes bytes through: TLS is end to end between client and server. Knows nothing of tokens
-//! and of the supervisor's API.
+//! The balancer only forwards bytes: TLS is end to end between client and server. It is independent
+//! of tokens and the supervisor API.
 
 mod pool;
 mod state;
@@ -24,33 +24,34 @@ use tokio_util::sync::CancellationToken;
 pub use pool::Pool;
 pub use state::{Saved, load, save};
 
-/// How long dialling a server may take.
+/// The timeout for dialing a server.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 
-/// How often each server is dialled to see whether it is there.
+/// The interval at which each server is dialed to check that it is reachable.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often each server is asked how it is.
+/// The interval at which each server's readiness is probed.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a server says of itself; the better, the greater.
+/// A server's health, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// It does not answer, though it may accept connections: it hangs.
+    /// The server does not respond, although it may accept connections.
     Silent,
-    /// It answers that it cannot serve now.
+    /// The server responds that it is not ready.
     Unready,
-    /// It serves.
+    /// The server is ready.
     Ready,
 }
 
-/// Asks the server at an address (without port) how it is; must end by itself.
+/// A probe of the health of the server at an address (without port). It must enforce its own
+/// timeout.
 pub type Ask = Arc<dyn Fn(String) -> BoxFuture<'static, Health> + Send + Sync>;
 
-/// A port to listen on and the servers' port it leads to.
+/// A local listen address and the server port that it forwards to.
 #[derive(Clone, Debug)]
 pub struct Forward {
-    /// Where clients connect.
+    /// The address that clients connect to.
     pub listen: SocketAddr,
     /// The port on the servers.
     pub server_port: u16,
@@ -63,22 +64,22 @@ pub struct Balancer {
     addresses: Vec<SocketAddr>,
 }
 
-/// Why the balancer could not start.
+/// The error when the balancer cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {source}")]
 pub struct ListenError {
-    /// Where.
+    /// The listen address.
     pub address: SocketAddr,
-    /// Why.
+    /// The underlying error.
     pub source: std::io::Error,
 }
 
 impl Balancer {
-    /// Listens on every forward's port and leads to the servers of `pool`, which it asks by `ask` how
-    /// they are. The pool is shared, so that all forwards fail over together.
+    /// Listens on each forward's address and forwards to the servers of `pool`, probing their
+    /// health with `ask`. The pool is shared, so all forwards fail over together.
     ///
     /// # Errors
-    /// A port is taken.
+    /// Fails if a port is in use.
     pub async fn start(
         forwards: &[Forward],
         pool: Arc<Pool>,
@@ -98,12 +99,12 @@ impl Balancer {
         Ok(Self { tasks, addresses })
     }
 
-    /// Where it listens, in the order of the forwards.
+    /// Returns the listen addresses, in the order of the forwards.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Closes its ports and connections.
+    /// Closes the ports and connections.
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
     }
@@ -125,8 +126,9 @@ async fn accept(listener: TcpListener, port: u16, pool: Arc<Pool>) {
     }
 }
 
-/// Dials servers, the active one first, until one answers; then carries bytes until either side or
-/// the server's health ends it. With no live server the client sees its connection closed.
+/// Dials servers, starting with the active one, until one accepts. Then forwards bytes until either
+/// side closes or the server becomes unhealthy. If no server is live, the client connection is
+/// closed.
 async fn carry(mut client: TcpStream, port: u16, pool: Arc<Pool>) {
     for server in pool.candidates() {
         let Some(mut upstream) = dial(&server, port).await else {
@@ -134,10 +136,10 @@ async fn carry(mut client: TcpStream, port: u16, pool: Arc<Pool>) {
             continue;
         };
         let ended: CancellationToken = pool.succeeded(&server);
-        // Small requests must not wait for Nagle; without it they still work.
+        // Disable Nagle's algorithm to avoid delaying small requests. A failure only costs latency.
         let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
         tokio::select! {
-            // How a connection ended is its two ends' business.
+            // Connection errors concern only the two endpoints.
             _ = copy_bidirectional(&mut client, &mut upstream) => {}
             () = ended.cancelled() => {}
         }
@@ -149,7 +151,7 @@ async fn dial(server: &str, port: u16) -> Option<TcpStream> {
     tokio::time::timeout(DIAL_LIMIT, TcpStream::connect((server, port))).await.ok()?.ok()
 }
 
-/// Asks every server, over and over, whether it accepts connections.
+/// Periodically checks whether each server accepts connections.
 async fn check(pool: Arc<Pool>, port: u16) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -161,8 +163,8 @@ async fn check(pool: Arc<Pool>, port: u16) {
     }
 }
 
-/// Asks every server, over and over, how it is. The default address is not asked: what answers there
-/// may be a balancer.
+/// Periodically probes the health of each server. The default address is skipped, because it may be
+/// a load balancer.
 async fn judge(pool: Arc<Pool>, ask: Ask) {
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;

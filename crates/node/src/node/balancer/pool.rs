@@ -1,4 +1,4 @@
-//! Which servers there are, how they are, and which one is active.
+//! The balancer's servers, their health, and the active server.
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +14,8 @@ pub struct Pool {
 #[derive(Debug, Default)]
 struct Inner {
     servers: Vec<Server>,
-    /// The registration address: tried last, because it may be a balancer or a server that left.
+    /// The registration address. It is tried last, because it may be a load balancer or a removed
+    /// server.
     default: Option<Server>,
     active: Option<String>,
 }
@@ -22,11 +23,11 @@ struct Inner {
 #[derive(Debug)]
 struct Server {
     name: String,
-    /// It can be dialled.
+    /// Whether the server can be dialed.
     healthy: bool,
-    /// No other server is fitter to serve.
+    /// Whether no other server reports better health.
     fit: bool,
-    /// Ends the connections that lead to it.
+    /// Closes the connections to this server when cancelled.
     connections: CancellationToken,
 }
 
@@ -47,15 +48,16 @@ impl Server {
 }
 
 impl Pool {
-    /// A pool of these servers; `default` is the address that the agent was told to register at.
+    /// Creates a pool of these servers. `default` is the agent's registration address.
     pub fn new<S: AsRef<str>>(servers: impl IntoIterator<Item = S>, default: Option<&str>) -> Self {
         let servers = servers.into_iter().map(|name| Server::new(name.as_ref())).collect();
         let default = default.map(Server::new);
         Self { inner: Mutex::new(Inner { servers, default, active: None }) }
     }
 
-    /// Takes over a new list: those that stay keep their health and connections, those that left
-    /// lose both. An empty list is ignored: it could only be a mistake, and would cut the agent off.
+    /// Replaces the server list. Remaining servers keep their health and connections; removed ones
+    /// lose both. An empty list is ignored, because it can only be a mistake and would disconnect
+    /// the agent.
     pub fn set_servers(&self, names: &[String]) {
         if names.is_empty() {
             return;
@@ -75,18 +77,18 @@ impl Pool {
         }
     }
 
-    /// The servers' addresses, without the default.
+    /// Returns the servers' addresses, without the default.
     pub fn servers(&self) -> Vec<String> {
         self.inner.lock().servers.iter().map(|server| server.name.clone()).collect()
     }
 
-    /// The server that connections lead to now.
+    /// Returns the server that new connections go to.
     pub fn active(&self) -> Option<String> {
         self.inner.lock().active.clone()
     }
 
-    /// Servers in the order in which to dial them: the active one, the healthy ones, those that
-    /// failed or that others are fitter than, and last the default.
+    /// Returns the servers in dialing order: the active one, the healthy ones, the failed or less
+    /// healthy ones, and finally the default.
     pub fn candidates(&self) -> Vec<String> {
         let inner = self.inner.lock();
         let is_active = |server: &&Server| inner.active.as_ref() == Some(&server.name);
@@ -102,11 +104,13 @@ impl Pool {
         names
     }
 
-    /// A connection was made: the server is active from now on. The token ends it.
+    /// Records a successful connection and makes the server active. The returned token is cancelled
+    /// when the connection must close.
     pub(super) fn succeeded(&self, name: &str) -> CancellationToken {
         let mut inner = self.inner.lock();
         let Some(server) = inner.find(name) else {
-            // It left the list between choosing and dialling: the connection ends at once.
+            // The server was removed from the list while being dialed, so close the connection
+            // immediately.
             let gone = CancellationToken::new();
             gone.cancel();
             return gone;
@@ -117,15 +121,15 @@ impl Pool {
         token
     }
 
-    /// A health check went well.
+    /// Records a successful connection check.
     pub(super) fn healthy(&self, name: &str) {
         if let Some(server) = self.inner.lock().find(name) {
             server.healthy = true;
         }
     }
 
-    /// Takes in what the servers say of themselves. Those that are worse off than the best lose
-    /// their connections. While none answers nothing changes: the fault may be on this side.
+    /// Applies the results of the health probes. Servers in worse health than the best lose their
+    /// connections. If none responds, nothing changes, because the fault may be local.
     pub(super) fn judge(&self, found: &[(String, Health)]) {
         let best = found.iter().map(|(_, health)| *health).max().unwrap_or(Health::Silent);
         if best == Health::Silent {
@@ -145,7 +149,7 @@ impl Pool {
         }
     }
 
-    /// It could not be dialled: its connections are closed and another takes its place.
+    /// Records a failed dial: the server's connections are closed and another server takes over.
     pub(super) fn failed(&self, name: &str) {
         let mut inner = self.inner.lock();
         if let Some(server) = inner.find(name) {

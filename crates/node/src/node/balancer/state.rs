@@ -1,5 +1,5 @@
-//! The list of servers on disk, in K3s's form, so that an agent finds the servers again although
-//! the one it registered at is gone (K3s `pkg/agent/loadbalancer`).
+//! Persists the server list in K3s's format, so that an agent finds the servers even if the one
+//! that it registered with is gone (K3s `pkg/agent/loadbalancer`).
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,8 @@ use crate::store::fs::write_atomic;
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saved {
-    /// The registration address it was learned from. Another one makes the list worthless.
+    /// The registration address from which the list was learned. A different address invalidates
+    /// the list.
     #[serde(rename = "ServerURL")]
     pub server_url: String,
     /// The servers.
@@ -19,18 +20,18 @@ pub struct Saved {
     pub server_addresses: Vec<String>,
 }
 
-/// The saved servers, if there are any that were learned from `server_url`. A file that cannot be
-/// read or understood is as good as none: the list is learned again.
+/// Loads the saved servers if they were learned from `server_url`. An unreadable or invalid file
+/// counts as empty, and the list is learned again.
 pub fn load(path: &Path, server_url: &str) -> Vec<String> {
     let text = std::fs::read(path).unwrap_or_default();
     let saved: Saved = serde_json::from_slice(&text).unwrap_or_default();
     if saved.server_url == server_url { saved.server_addresses } else { Vec::new() }
 }
 
-/// Replaces the file at once, 0600.
+/// Replaces the file atomically, with mode 0600.
 ///
 /// # Errors
-/// It cannot be written.
+/// Fails if the file cannot be written.
 pub fn save(path: &Path, saved: &Saved) -> io::Result<()> {
     write_atomic(path, &serde_json::to_vec_pretty(saved)?)
 }

@@ -1,4 +1,4 @@
-//! The balancer with real sockets on loopback addresses of its own.
+//! Tests of the balancer with real sockets on dedicated loopback addresses.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -6,7 +6,7 @@ use super::*;
 
 const PORT: u16 = 24_790;
 
-/// A server that says its name to everybody and then echoes; ends when dropped.
+/// Starts a server that sends its name to each client and then echoes. It stops when dropped.
 async fn server(address: &'static str) -> JoinSet<()> {
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     let mut tasks = JoinSet::new();
@@ -24,7 +24,8 @@ async fn server(address: &'static str) -> JoinSet<()> {
     tasks
 }
 
-/// Which server answers through the balancer; `None` when it closes the connection.
+/// Returns a connection through the balancer and the name of its server, or `None` if the balancer
+/// closes the connection.
 async fn who(address: SocketAddr) -> Option<(TcpStream, String)> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     let mut name = [0; 11];
@@ -49,11 +50,11 @@ fn a_server_that_hangs_makes_way_for_one_that_serves() {
     let pool = Pool::new(["a", "b", "c"], None);
     let connection = pool.succeeded("a");
     pool.judge(&heard(&[("a", Silent), ("b", Silent), ("c", Silent)]));
-    assert!(!connection.is_cancelled(), "nobody answers: the fault may be here");
+    assert!(!connection.is_cancelled(), "no server responds, so the fault may be local");
     pool.judge(&heard(&[("a", Silent), ("b", Unready), ("c", Ready)]));
     assert!(connection.is_cancelled());
     pool.healthy("a");
-    assert_eq!(pool.candidates(), ["c", "a", "b"], "that it can be dialled is not enough");
+    assert_eq!(pool.candidates(), ["c", "a", "b"], "being dialable is not enough");
     pool.judge(&heard(&[("a", Ready), ("b", Ready), ("c", Ready)]));
     assert_eq!(pool.candidates(), ["a", "b", "c"]);
 }
@@ -80,7 +81,7 @@ async fn one_server_is_active_until_it_dies_then_another_takes_over() {
     first.write_all(b"x").await.unwrap();
     assert_eq!(first.read_u8().await.unwrap(), b'x');
     drop(a);
-    // The connection to the dead server is closed, by its end or by the health check.
+    // The connection to the dead server is closed, either by the server or by the health check.
     assert!(matches!(first.read(&mut [0; 8]).await, Ok(0) | Err(_)));
     loop {
         if let Some((_, name)) = who(address).await {

@@ -1,4 +1,4 @@
-//! `--etcd-arg key=value`: the settings of etcd that this store has too.
+//! `--etcd-arg key=value`: the etcd settings that this store supports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,23 +7,24 @@ use crate::cluster::snapshots::schedule::duration;
 use crate::limits::QUOTA_BYTES_DEFAULT;
 use crate::rpc::Limits;
 
-/// Longest election time-out: etcd's (`server/embed/config.go`, `maxElectionMs`).
+/// The maximum election timeout, as in etcd (`server/embed/config.go`, `maxElectionMs`).
 const ELECTION_MS_MAX: u64 = 50_000;
 
-/// What `--etcd-arg` sets.
+/// The settings of `--etcd-arg`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EtcdArgs {
-    /// How often a leader says that it is there. Default: etcd's 100 ms (K3s: 500 ms).
+    /// The interval between the leader's heartbeats. Default: etcd's 100 ms (K3s: 500 ms).
     pub heartbeat_interval: Duration,
-    /// How long a follower waits for it. Default: etcd's 1 s (K3s: 5 s).
+    /// The time that a follower waits for a heartbeat. Default: etcd's 1 s (K3s: 5 s).
     pub election_timeout: Duration,
-    /// How many entries between two snapshots of the log. Default: etcd's 10,000.
+    /// The number of entries between two log snapshots. Default: etcd's 10,000.
     pub snapshot_count: u64,
     /// Bytes after which writes are refused. Default: etcd's 2 GiB.
     pub quota_bytes: u64,
-    /// How often a watcher that asked for it hears that nothing happened. Default: etcd's 10 min.
+    /// The interval of progress notifications for watchers that request them. Default: etcd's 10
+    /// min.
     pub progress_notify_interval: Duration,
-    /// How much clients may ask at once. Default: etcd's.
+    /// The limits on client requests. Default: etcd's.
     pub limits: Limits,
 }
 
@@ -41,7 +42,7 @@ impl Default for EtcdArgs {
 }
 
 impl EtcdArgs {
-    /// Takes one `key=value`. The error has no origin yet.
+    /// Applies one `key=value`. The error does not include the value's origin.
     pub fn set(&mut self, argument: &str) -> Result<(), String> {
         let (key, value) = argument
             .split_once('=')
@@ -72,17 +73,20 @@ impl EtcdArgs {
             "grpc-keepalive-min-time" => self.limits.set_ping_interval(span()?),
             other => {
                 return Err(format!(
-                    "etcd-arg {other} is not one that this store has; it has heartbeat-interval, \
-                     election-timeout, snapshot-count, quota-backend-bytes, max-txn-ops, \
-                     max-request-bytes, max-concurrent-streams, grpc-keepalive-min-time, \
-                     grpc-keepalive-interval, grpc-keepalive-timeout and watch-progress-notify-interval"
+                    "etcd-arg {other} is not supported by this store; supported are \
+                         heartbeat-interval, election-timeout, snapshot-count, \
+                         quota-backend-bytes, max-txn-ops, max-request-bytes, \
+                         max-concurrent-streams, grpc-keepalive-min-time, \
+                         grpc-keepalive-interval, grpc-keepalive-timeout and \
+                         watch-progress-notify-interval"
                 ));
             }
         }
         Ok(())
     }
 
-    /// etcd's rule between the two times, in its words.
+    /// Validates the election timeout against the heartbeat interval, with etcd's rules and
+    /// messages.
     pub fn check(&self) -> Result<(), String> {
         let (heartbeat, election) =
             (self.heartbeat_interval.as_millis(), self.election_timeout.as_millis());
@@ -101,7 +105,7 @@ impl EtcdArgs {
         Ok(())
     }
 
-    /// What must be equal on all servers, as name and value.
+    /// Returns the settings that must be equal on all servers, as name and value.
     pub fn critical(&self) -> Vec<(String, String)> {
         vec![
             ("etcd-arg=heartbeat-interval".into(), self.heartbeat_interval.as_millis().to_string()),
@@ -111,14 +115,15 @@ impl EtcdArgs {
     }
 }
 
-/// What must be equal on all servers and is not, by each server's `etcd-arg` settings: one text for
-/// each, with the servers and their values. What is no setting of this store is told elsewhere.
+/// Returns one message for each `etcd-arg` setting that must be equal on all servers but differs,
+/// listing the servers and their values. Unsupported settings are reported elsewhere.
 pub fn differences(servers: &[(&str, Vec<String>)]) -> Vec<String> {
     let mut values: BTreeMap<String, BTreeMap<String, Vec<&str>>> = BTreeMap::new();
     for (server, settings) in servers {
         let mut own = EtcdArgs::default();
         for setting in settings {
-            // Refused with its place when the node reads its configuration.
+            // An invalid setting is reported with its position when the node reads its
+            // configuration.
             let _ = own.set(setting);
         }
         for (flag, value) in own.critical() {
@@ -148,7 +153,7 @@ mod tests {
         args.set("watch-progress-notify-interval=1m30s").unwrap();
         assert_eq!(args.progress_notify_interval, Duration::from_secs(90));
         let error = args.set("watch-progress-notify-interval=5").unwrap_err();
-        assert!(error.contains("`5` is not a time such as"), "{error}");
+        assert!(error.contains("`5` is not a duration such as"), "{error}");
         assert!(args.set("watch-progress-notify-interval=0s").is_err());
     }
 

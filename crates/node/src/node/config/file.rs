@@ -1,5 +1,5 @@
-//! The configuration file and its drop-ins, merged by K3s's rules: files in the order of their
-//! names, a later `key:` replaces, `key+:` appends.
+//! Reads the configuration file and its drop-ins, and merges them by K3s's rules: files apply in
+//! name order, a later `key:` replaces, and `key+:` appends.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use super::schema::{Command, FLAGS, Flag, K3S_ONLY, Kind, refusal};
 use super::source::{Given, Origin, Values};
 use crate::yaml::{self, Entry, Finding, Mark, Node, Value, did_you_mean};
 
-/// Reads `path` and `path.d/*.yaml`. Without `required` a file that is not there is no values;
-/// with it, file or drop-ins must exist.
+/// Reads `path` and `path.d/*.yaml`. If `required` is set, the file or a drop-in must exist;
+/// otherwise a missing file yields no values.
 ///
-/// Gives all findings at once: unknown keys, K3s's keys that this node does not have, values of
-/// the wrong kind, each with file and line.
+/// Returns all findings at once, each with file and line: unknown keys, unsupported K3s keys, and
+/// values of the wrong type.
 pub fn read(path: &Path, command: Command, required: bool) -> Result<Values, Vec<Finding>> {
     let drop_ins = drop_ins(path).map_err(|error| unreadable(path, &error))?;
     let mut values = Values::default();
@@ -35,7 +35,7 @@ pub fn read(path: &Path, command: Command, required: bool) -> Result<Values, Vec
     if findings.is_empty() { Ok(values) } else { Err(findings) }
 }
 
-/// `<path>.d/*.yaml` and `*.yml`, whatever their case, by name.
+/// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name.
 fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut directory = path.as_os_str().to_owned();
     directory.push(".d");
@@ -101,7 +101,7 @@ fn take(values: &mut Values, entry: &Entry, command: Command) -> Result<(), Find
 fn unknown(command: Command, key: &str, mark: &Mark) -> Finding {
     let finding = mark.finding(refusal(command, key));
     if K3S_ONLY.contains(&key) {
-        return finding.hint("take it out; it means nothing here");
+        return finding.hint("remove it; it has no effect on this node");
     }
     let known = FLAGS.iter().filter(|flag| command.has(flag)).map(|flag| flag.name);
     match did_you_mean(key, known) {
@@ -110,7 +110,7 @@ fn unknown(command: Command, key: &str, mark: &Mark) -> Finding {
     }
 }
 
-/// The values of a key as texts.
+/// Returns the values of a key as strings.
 fn texts(flag: &Flag, node: &Node) -> Result<Vec<Given>, Finding> {
     let nodes = match &node.value {
         Value::Seq(items) if matches!(flag.kind, Kind::List | Kind::Repeated) => items.as_slice(),
@@ -132,7 +132,7 @@ fn scalar(flag: &Flag, node: &Node) -> Result<String, Finding> {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) | Value::Int(_) | Value::Float(_) if flag.kind == Kind::Quoted => {
             let message = format!("`{}` must be text, found {}", flag.name, node.kind());
-            Err(node.finding(message).hint("put it in quotes, or YAML changes it"))
+            Err(node.finding(message).hint("put it in quotes, or YAML will reinterpret it"))
         }
         Value::Bool(value) => Ok(value.to_string()),
         Value::Int(value) => Ok(value.to_string()),

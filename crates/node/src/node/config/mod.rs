@@ -1,8 +1,9 @@
-//! The node's configuration: flags, then `config.yaml` with its drop-ins, then the environment.
+//! The node's configuration. In order of precedence: flags, `config.yaml` with its drop-ins, and
+//! the environment.
 //!
-//! K3s's contract (names, merge rules, validation texts), with two differences said in
-//! docs/configuration.md: an unknown key is refused with file and line, and so is by its name what
-//! K3s has and this node has not.
+//! Names, merge rules and validation messages follow K3s, with two differences described in
+//! docs/configuration.md: an unknown key is rejected with its file and line, and a K3s setting that
+//! this node lacks is rejected by name.
 
 pub mod etcd;
 pub mod file;
@@ -29,7 +30,7 @@ pub use schema::Command;
 pub use snapshots::{S3Config, SnapshotConfig};
 pub use source::Values;
 
-/// Why a configuration is refused: all findings at once.
+/// An invalid configuration, with all findings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct ConfigError(pub Vec<String>);
@@ -40,40 +41,42 @@ impl From<ConfigError> for Failure {
     }
 }
 
-/// What servers and agents share.
+/// The configuration shared by servers and agents.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The node's name, lower case.
     pub name: String,
-    /// Its addresses, the first one is what others use. Never empty.
+    /// The node's addresses. Other nodes use the first. Never empty.
     pub ips: Vec<IpAddr>,
     /// Labels, set when the node registers.
     pub labels: BTreeMap<String, String>,
-    /// Taints as `key=value:effect`, likewise.
+    /// Taints as `key=value:effect`, also set at registration.
     pub taints: Vec<String>,
-    /// Where the node keeps everything.
+    /// The data directory.
     pub data_dir: PathBuf,
     /// Server to join through.
     pub server: Option<ServerUrl>,
     /// The token as given.
     pub token: Option<Secret>,
-    /// The file that it came from: a rotation writes the new one there while the node runs.
+    /// The file that the token came from. A rotation writes the new token there while the node
+    /// runs.
     pub token_file: Option<PathBuf>,
-    /// More in the log.
+    /// Whether to enable debug logging.
     pub debug: bool,
     /// Write the log to this file.
     pub log: Option<PathBuf>,
 }
 
 impl NodeConfig {
-    /// The token as it is now: what its file holds, as long as that can be read, else as it was given.
+    /// Returns the current token: the content of the token file if it is readable, or else the
+    /// configured token.
     pub fn token_now(&self) -> Option<Secret> {
         let text = self.token_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
         let text = text.map(|text| Secret::new(zeroize::Zeroizing::new(text).trim()));
         text.filter(|text| !text.is_empty()).or_else(|| self.token.clone())
     }
 
-    /// The address that others use.
+    /// Returns the address that other nodes use.
     pub fn ip(&self) -> IpAddr {
         self.ips.first().copied().unwrap_or(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST))
     }
@@ -82,37 +85,37 @@ impl NodeConfig {
 /// Configuration of `server`.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// What agents have too.
+    /// The settings shared with agents.
     pub node: NodeConfig,
-    /// Begin a new cluster.
+    /// Whether to create a new cluster.
     pub cluster_init: bool,
-    /// Become the only member of a new cluster with the data of this one, and end.
+    /// Whether to become the only member of a new cluster with the current data, and then exit.
     pub cluster_reset: bool,
     /// The snapshot file to take the data from.
     pub cluster_reset_restore_path: Option<PathBuf>,
-    /// A token of its own for agents.
+    /// A separate token for agents.
     pub agent_token: Option<Secret>,
-    /// Further names and addresses for the server's certificate.
+    /// Additional names and addresses for the server's certificate.
     pub tls_san: Vec<String>,
-    /// Where to listen; unspecified is every address.
+    /// The address to listen on; an unspecified address means all.
     pub bind_address: IpAddr,
-    /// The address that the supervisor tells others to use.
+    /// The address that the supervisor advertises.
     pub advertise_address: IpAddr,
     /// The supervisor's port.
     pub https_listen_port: u16,
-    /// Where the client bundle is written.
+    /// The path of the client bundle.
     pub bundle_path: PathBuf,
     /// Permission bits of the client bundle.
     pub bundle_mode: u32,
     /// The store's settings.
     pub etcd: EtcdArgs,
-    /// How snapshots are taken and kept.
+    /// The snapshot settings.
     pub snapshots: SnapshotConfig,
 }
 
 impl ServerConfig {
-    /// Addresses to listen on at `port`: the bind address when it is one, else loopback and the
-    /// node's own, as K3s does for 2379 and 2380.
+    /// Returns the addresses to listen on at `port`: the bind address if it is specific, or else
+    /// loopback and the node's address, as K3s does for 2379 and 2380.
     pub fn listen(&self, port: u16) -> Vec<SocketAddr> {
         if !self.bind_address.is_unspecified() {
             return vec![SocketAddr::new(self.bind_address, port)];
@@ -130,17 +133,18 @@ impl ServerConfig {
         addresses
     }
 
-    /// The supervisor's URL for others.
+    /// Returns the supervisor's advertised URL.
     pub fn supervisor_url(&self) -> String {
         format!("https://{}", SocketAddr::new(self.advertise_address, self.https_listen_port))
     }
 
-    /// Where other members and clients reach this server at `port`.
+    /// Returns the URL at which other members and clients reach this server on `port`.
     pub fn url(&self, port: u16) -> String {
         format!("https://{}", SocketAddr::new(self.node.ip(), port))
     }
 
-    /// The names and addresses that the serving certificate is for: K3s's, without Kubernetes'.
+    /// Returns the names and addresses of the serving certificate: those that K3s uses, except the
+    /// Kubernetes service names.
     pub fn sans(&self) -> Vec<String> {
         let mut sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
         let mut add = |name: String| {
@@ -161,7 +165,7 @@ impl ServerConfig {
         sans
     }
 
-    /// What must be equal on all servers, as flag name and value.
+    /// Returns the settings that must be equal on all servers, as flag name and value.
     pub fn critical(&self) -> Vec<(String, String)> {
         self.etcd.critical()
     }
@@ -170,21 +174,21 @@ impl ServerConfig {
 /// Configuration of `agent`.
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
-    /// What servers have too. `server` is set.
+    /// The settings shared with servers. `server` is always set.
     pub node: NodeConfig,
-    /// Where the local load balancer listens.
+    /// The address that the local load balancer listens on.
     pub bind_address: IpAddr,
     /// The load balancer's port for the supervisor.
     pub lb_server_port: u16,
 }
 
-/// The file a command reads when it is given none.
+/// Returns the path of the default configuration file.
 pub fn default_file() -> PathBuf {
     PathBuf::from(Layout::new(Distribution::Embedded, Role::Server, None).config_file)
 }
 
-/// Merges the sources for `command`. `config` is the `--config` flag; `K3S_CONFIG_FILE` beats it,
-/// as in K3s. Gives the values and the file's path.
+/// Merges the sources for `command`, and returns the values and the file's path. `config` is the
+/// `--config` flag; as in K3s, `K3S_CONFIG_FILE` overrides it.
 pub fn gather(
     command: Command,
     command_line: Values,
@@ -199,7 +203,7 @@ pub fn gather(
     let path = named.unwrap_or_else(default_file);
     if ["http://", "https://"].iter().any(|scheme| path.to_string_lossy().starts_with(scheme)) {
         let message =
-            format!("{}: K3s reads a configuration from a URL, this node does not", path.display());
+            format!("{}: unlike K3s, this node cannot read its configuration from a URL", path.display());
         return Err(ConfigError(vec![message]));
     }
     let file = file::read(&path, command, required).map_err(|findings| {
@@ -210,8 +214,8 @@ pub fn gather(
 }
 
 impl ServerConfig {
-    /// Checks and completes what was gathered. `config_file` says where the client bundle goes
-    /// when no flag does: beside it.
+    /// Validates the merged values and applies defaults. By default, the client bundle is written
+    /// next to `config_file`.
     pub fn from_values(values: &Values, config_file: &Path) -> Result<Self, ConfigError> {
         let mut reader = parse::Reader::new(values);
         let node = reader.node();
@@ -245,8 +249,8 @@ impl ServerConfig {
 }
 
 impl AgentConfig {
-    /// Checks and completes what was gathered. `registered` is whether the agent has a certificate
-    /// from an earlier run: then it needs no token.
+    /// Validates the merged values and applies defaults. If `registered` is set, the agent has a
+    /// certificate from an earlier run and needs no token.
     pub fn from_values(values: &Values, registered: bool) -> Result<Self, ConfigError> {
         let mut reader = parse::Reader::new(values);
         let node = reader.node();
@@ -265,7 +269,7 @@ impl AgentConfig {
         reader.finish(config)
     }
 
-    /// The data directory, before everything else is known.
+    /// Returns the data directory, without validating the other values.
     pub fn data_dir(values: &Values) -> PathBuf {
         parse::Reader::new(values).data_dir()
     }

@@ -1,4 +1,4 @@
-//! Texts into values. Errors are collected, each with where its text was given.
+//! Parses configuration strings into typed values, collecting all errors with their origins.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,13 +12,13 @@ use super::{ConfigError, NodeConfig};
 use crate::cluster::layout::{Distribution, Layout, Role};
 use crate::secret::Secret;
 
-/// What a taint may do to pods.
+/// The valid taint effects.
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 /// Longest node name: a DNS name's 253 characters.
 const NAME_LENGTH_MAX: usize = 253;
 
-/// Where a server, or a load balancer in front of servers, is reached.
+/// The address of a server, or of a load balancer in front of the servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerUrl {
     /// Host name or address, without brackets.
@@ -28,7 +28,7 @@ pub struct ServerUrl {
 }
 
 impl ServerUrl {
-    /// Takes a URL apart: `https://host[:port]` and nothing else.
+    /// Parses a URL of exactly the form `https://host[:port]`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let Some(rest) = text.strip_prefix("https://") else {
             return Err(format!("only https:// URLs are supported, invalid scheme: {text}"));
@@ -46,7 +46,7 @@ impl ServerUrl {
         })
     }
 
-    /// `host:port`, an IPv6 address in brackets.
+    /// Returns `host:port`, with an IPv6 address in brackets.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -62,7 +62,7 @@ impl fmt::Display for ServerUrl {
     }
 }
 
-/// Reads typed values and remembers what was wrong.
+/// Reads typed values and collects errors.
 pub(super) struct Reader<'a> {
     values: &'a Values,
     errors: Vec<String>,
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
         Self { values, errors: Vec::new() }
     }
 
-    /// `config`, if nothing was wrong.
+    /// Returns `config`, or the collected errors.
     pub(super) fn finish<T>(self, config: T) -> Result<T, ConfigError> {
         if self.errors.is_empty() { Ok(config) } else { Err(ConfigError(self.errors)) }
     }
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
         self.path("data-dir").unwrap_or_else(|| PathBuf::from(layout.data_dir))
     }
 
-    /// The last value, unless it is empty: an empty one counts as unset, as in K3s.
+    /// Returns the last value. As in K3s, an empty value counts as unset.
     fn text(&self, name: &str) -> Option<&'a Given> {
         self.values.last(name).filter(|given| !given.text.is_empty())
     }
@@ -115,18 +115,18 @@ impl<'a> Reader<'a> {
         self.text(name).map(|given| PathBuf::from(given.text.expose()))
     }
 
-    /// The last value as text.
+    /// Returns the last value as a string.
     pub(super) fn string(&self, name: &str) -> Option<String> {
         self.text(name).map(|given| given.text.expose().to_owned())
     }
 
-    /// A number from 0 on.
+    /// Reads a non-negative integer.
     pub(super) fn count(&mut self, name: &str) -> Option<usize> {
         let given = self.text(name)?;
         let parsed = given.text.expose().parse().ok();
         if parsed.is_none() {
             let text = given.text.expose();
-            self.refuse_at(given, &format!("--{name} is a number from 0 on, found `{text}`"));
+            self.refuse_at(given, &format!("--{name} must be a non-negative number, found `{text}`"));
         }
         parsed
     }
@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
             "true" | "1" | "t" | "T" | "TRUE" | "True" => true,
             "false" | "0" | "f" | "F" | "FALSE" | "False" => false,
             other => {
-                self.refuse_at(given, &format!("--{name} is true or false, found `{other}`"));
+                self.refuse_at(given, &format!("--{name} must be true or false, found `{other}`"));
                 false
             }
         }
@@ -156,7 +156,7 @@ impl<'a> Reader<'a> {
         let parsed = given.text.expose().parse().ok().filter(|port| *port != 0);
         parsed.unwrap_or_else(|| {
             let text = given.text.expose();
-            self.refuse_at(given, &format!("--{name} is a port from 1 to 65535, found `{text}`"));
+            self.refuse_at(given, &format!("--{name} must be a port from 1 to 65535, found `{text}`"));
             default
         })
     }
@@ -166,23 +166,23 @@ impl<'a> Reader<'a> {
         let parsed = given.text.expose().parse().ok();
         if parsed.is_none() {
             let text = given.text.expose();
-            self.refuse_at(given, &format!("--{name} is an IP address, found `{text}`"));
+            self.refuse_at(given, &format!("--{name} must be an IP address, found `{text}`"));
         }
         parsed
     }
 
-    /// Permission bits in octal.
+    /// Reads permission bits in octal.
     pub(super) fn mode(&mut self, name: &str, default: u32) -> u32 {
         let Some(given) = self.text(name) else { return default };
         let text = given.text.expose().trim_start_matches("0o");
         let parsed = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
         parsed.unwrap_or_else(|| {
-            self.refuse_at(given, &format!("--{name} is an octal mode such as 0600"));
+            self.refuse_at(given, &format!("--{name} must be an octal mode such as 0600"));
             default
         })
     }
 
-    /// A secret given as text or in a file; the file wins, as in K3s.
+    /// Reads a secret given directly or in a file. As in K3s, the file takes precedence.
     pub(super) fn secret(&mut self, name: &str, file: &str) -> Option<Secret> {
         if let Some(given) = self.text(file) {
             let path = PathBuf::from(given.text.expose());
@@ -237,8 +237,8 @@ impl<'a> Reader<'a> {
         let name = name.to_lowercase();
         if !is_node_name(&name) {
             let message = format!(
-                "invalid node name `{name}`: lower-case letters, digits, `-` and `.`, a letter or \
-                 digit first and last"
+                "invalid node name `{name}`: use only lower-case letters, digits, `-` and \
+                     `.`, and start and end with a letter or digit"
             );
             match given {
                 Some(given) => self.refuse_at(given, &message),
@@ -253,7 +253,7 @@ impl<'a> Reader<'a> {
         for text in self.list("node-ip") {
             match text.parse() {
                 Ok(ip) => ips.push(ip),
-                Err(_) => self.refuse(format!("--node-ip is an IP address, found `{text}`")),
+                Err(_) => self.refuse(format!("--node-ip must be an IP address, found `{text}`")),
             }
         }
         if ips.is_empty() {
@@ -271,7 +271,7 @@ impl<'a> Reader<'a> {
                 Some((key, value)) if !key.trim().is_empty() => {
                     labels.insert(key.trim().to_owned(), value.trim().to_owned());
                 }
-                _ => self.refuse_at(given, "--node-label is key=value"),
+                _ => self.refuse_at(given, "--node-label must be key=value"),
             }
         }
         labels
@@ -288,14 +288,14 @@ impl<'a> Reader<'a> {
                 taints.push(text.to_owned());
             } else {
                 let effects = EFFECTS.join(", ");
-                self.refuse_at(given, &format!("--node-taint is key=value:effect ({effects})"));
+                self.refuse_at(given, &format!("--node-taint must be key=value:effect ({effects})"));
             }
         }
         taints
     }
 }
 
-/// A name as Kubernetes takes it for a node (RFC 1123).
+/// Returns whether `name` is a valid Kubernetes node name (RFC 1123).
 fn is_node_name(name: &str) -> bool {
     let inner = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let bytes = name.as_bytes();
@@ -305,8 +305,8 @@ fn is_node_name(name: &str) -> bool {
         && bytes.iter().all(|letter| inner(*letter) || matches!(letter, b'-' | b'.'))
 }
 
-/// The address of the interface that the default route uses; loopback without one. Asks the
-/// kernel for a route and sends nothing.
+/// Returns the address of the default route's interface, or loopback if there is none. Only looks
+/// up a route in the kernel; no packet is sent.
 fn default_route_address() -> IpAddr {
     let asked = || -> std::io::Result<IpAddr> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;

@@ -1,36 +1,36 @@
-//! Which flags exist: ours, and K3s's that this node does not have.
+//! The tables of supported flags, and of the K3s flags that this node lacks.
 
-/// What a flag takes.
+/// The kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing, or `true`/`false`.
+    /// No value, or `true`/`false`.
     Switch,
     /// One value.
     Text,
     /// One value that YAML must not read as a number: `0600` or `0123` would change.
     Quoted,
-    /// Values; commas separate too.
+    /// Multiple values, which may also be comma-separated.
     List,
-    /// Values; a comma is part of a value.
+    /// Multiple values, in which commas are literal.
     Repeated,
 }
 
 /// One flag of `server` or `agent`.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// Its long name, which is its key in the configuration file as well.
+    /// The long name, which is also the key in the configuration file.
     pub name: &'static str,
-    /// Its short name, a key in the configuration file as well.
+    /// The short name, which is also accepted as a key in the configuration file.
     pub short: Option<char>,
-    /// The environment variable that sets it.
+    /// The environment variable that sets the flag.
     pub env: Option<&'static str>,
-    /// What it takes.
+    /// The kind of value.
     pub kind: Kind,
-    /// Which command has it.
+    /// The commands that accept the flag.
     pub commands: Commands,
 }
 
-/// Which command has a flag.
+/// The commands that accept a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commands {
     /// `server` and `agent`.
@@ -51,7 +51,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it has `flag`.
+    /// Returns whether the command accepts `flag`.
     pub fn has(self, flag: &Flag) -> bool {
         match flag.commands {
             Commands::Both => true,
@@ -60,7 +60,7 @@ impl Command {
         }
     }
 
-    /// Its name.
+    /// Returns the command's name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Server => "server",
@@ -68,7 +68,7 @@ impl Command {
         }
     }
 
-    /// The flag that a key of the file names.
+    /// Returns the flag for a key of the configuration file.
     pub fn flag(self, key: &str) -> Option<&'static Flag> {
         FLAGS.iter().filter(|flag| self.has(flag)).find(|flag| {
             flag.name == key || flag.short.is_some_and(|short| key.chars().eq([short]))
@@ -86,7 +86,7 @@ const fn flag(
     Flag { name, short, env, kind, commands }
 }
 
-/// Our flags. `config` is not among them: it cannot be in the file it names.
+/// The supported flags. `config` is not listed, because it cannot appear in the file that it names.
 pub const FLAGS: &[Flag] = &[
     flag("token", Some('t'), Some("K3S_TOKEN"), Kind::Quoted, Commands::Both),
     flag("token-file", None, Some("K3S_TOKEN_FILE"), Kind::Text, Commands::Both),
@@ -146,8 +146,8 @@ pub const FLAGS: &[Flag] = &[
     flag("log", Some('l'), None, Kind::Text, Commands::Both),
 ];
 
-/// Flags of `k3s server` and `k3s agent` that this node does not have. They are refused by name:
-/// a configuration that relies on one must not be taken for understood.
+/// The flags of `k3s server` and `k3s agent` that this node lacks. They are rejected by name, so
+/// that a configuration that relies on one is not silently accepted.
 pub const K3S_ONLY: &[&str] = &[
     "advertise-port",
     "alsologtostderr",
@@ -228,12 +228,12 @@ pub const K3S_ONLY: &[&str] = &[
     "write-kubeconfig-name",
 ];
 
-/// The keys that only a server's file may have.
+/// Returns the keys that are valid only in a server's file.
 pub fn server_keys() -> impl Iterator<Item = &'static str> {
     FLAGS.iter().filter(|flag| flag.commands == Commands::Server).map(|flag| flag.name)
 }
 
-/// Why `key` is refused when the command does not have it.
+/// Returns the error message for a `key` that the command does not accept.
 pub fn refusal(command: Command, key: &str) -> String {
     if K3S_ONLY.binary_search(&key).is_ok() {
         return format!("--{key} is a K3s flag that this node does not have");

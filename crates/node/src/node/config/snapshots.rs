@@ -12,52 +12,52 @@ use crate::cluster::snapshots::schedule::{Schedule, duration};
 use crate::node::wire::Sent;
 use crate::secret::Secret;
 
-/// When snapshots are taken: K3s's default.
+/// The default snapshot schedule, as in K3s.
 const SCHEDULE_DEFAULT: &str = "0 */12 * * *";
 
-/// What a scheduled snapshot's name begins with: K3s's default.
+/// The default base name of scheduled snapshots, as in K3s.
 const NAME_DEFAULT: &str = "etcd-snapshot";
 
-/// How many a server keeps: K3s's default.
+/// The default number of snapshots that a server keeps, as in K3s.
 const RETENTION_DEFAULT: usize = 5;
 
-/// What may be done with S3 in all, for one snapshot: K3s's default.
+/// The default total timeout for the S3 operations of one snapshot, as in K3s.
 const S3_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
-/// How snapshots are taken and kept.
+/// The settings for taking and retaining snapshots.
 #[derive(Clone, Debug)]
 pub struct SnapshotConfig {
-    /// When; `None` with `--etcd-disable-snapshots`.
+    /// The schedule; `None` with `--etcd-disable-snapshots`.
     pub schedule: Option<Schedule>,
-    /// What the names of scheduled ones begin with.
+    /// The base name of scheduled snapshots.
     pub name: String,
-    /// How many scheduled ones stay on this server; 0 is all.
+    /// The number of scheduled snapshots to keep on this server; 0 keeps all.
     pub retention: usize,
-    /// Where they are, when that is not under the data directory.
+    /// The snapshot directory, if it is not the default under the data directory.
     pub dir: Option<PathBuf>,
-    /// Put them into zip archives.
+    /// Whether to compress snapshots as zip archives.
     pub compress: bool,
-    /// Copy them to S3.
+    /// The S3 settings, if snapshots are uploaded.
     pub s3: Option<S3Config>,
 }
 
-/// Where in S3, and how it is reached.
+/// The S3 location and connection settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct S3Config {
     /// `host[:port]`, or a URL.
     pub endpoint: String,
-    /// CA certificate of the endpoint: a file, or PEM in base64 as K3s takes it too.
+    /// The endpoint's CA certificate: a file, or base64-encoded PEM, which K3s also accepts.
     pub endpoint_ca: String,
     /// Do not verify the endpoint's certificate.
     pub skip_ssl_verify: bool,
-    /// Plain HTTP.
+    /// Whether to use plain HTTP.
     pub insecure: bool,
-    /// Who.
+    /// The access key ID.
     pub access_key: String,
-    /// The secret part.
+    /// The secret access key.
     pub secret_key: Sent,
-    /// With temporary credentials.
+    /// The session token for temporary credentials.
     pub session_token: Sent,
     /// Bucket.
     pub bucket: String,
@@ -65,13 +65,13 @@ pub struct S3Config {
     pub bucket_lookup_type: String,
     /// Region.
     pub region: String,
-    /// What the names of all objects begin with; empty is the bucket's top.
+    /// The prefix of all object names; empty for the root of the bucket.
     pub folder: String,
-    /// How many scheduled ones of each server stay; 0 is all.
+    /// The number of scheduled snapshots to keep per server; 0 keeps all.
     pub retention: usize,
     /// Proxy.
     pub proxy: String,
-    /// What one operation may take, with all that is tried again.
+    /// The timeout for one operation, including retries.
     pub timeout: Duration,
 }
 
@@ -140,8 +140,8 @@ impl SnapshotConfig {
 }
 
 impl S3Config {
-    /// `kept` is the retention of local snapshots when that was set: it counts here too when this
-    /// one's own is not, as in K3s.
+    /// Reads the S3 settings. `kept` is the local retention, if set; as in K3s, it also applies to
+    /// S3 unless that has its own.
     fn read(reader: &mut Reader<'_>, kept: Option<usize>) -> Self {
         let default = Self::default();
         let text = |reader: &Reader<'_>, name: &str, or: &str| {
@@ -178,25 +178,25 @@ impl S3Config {
         config
     }
 
-    /// Whether it is reached without TLS: a URL may say so, too.
+    /// Returns whether the endpoint uses plain HTTP, because of `insecure` or its URL scheme.
     pub fn is_plain(&self) -> bool {
         self.insecure || is_plain_http(&self.endpoint)
     }
 
-    /// Whether all is there that is needed.
+    /// Checks that all required settings are present and valid.
     ///
     /// # Errors
-    /// What is not, beginning with the setting's name.
+    /// Returns a message that starts with the name of the offending setting.
     pub fn check(&self) -> Result<(), String> {
         if self.bucket.is_empty() {
             return Err("bucket is required with S3".to_owned());
         }
         if !matches!(self.bucket_lookup_type.as_str(), "auto" | "dns" | "path") {
             let found = &self.bucket_lookup_type;
-            return Err(format!("bucket-lookup-type is auto, dns or path, found `{found}`"));
+            return Err(format!("bucket-lookup-type must be auto, dns or path, found `{found}`"));
         }
         if self.access_key.is_empty() != self.secret_key.0.is_empty() {
-            return Err("access-key and secret-key go together: one is missing".to_owned());
+            return Err("access-key and secret-key must be set together: one is missing".to_owned());
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Where a value comes from, and the rule of which one counts: command line, then configuration
-//! file, then environment.
+//! The origin of configuration values, and their precedence: command line, then configuration file,
+//! then environment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use super::schema::{Command, FLAGS, Flag, Kind};
 use crate::secret::Secret;
 use crate::yaml::Mark;
 
-/// Where a value was given.
+/// The origin of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// On the command line.
@@ -29,31 +29,31 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value as it was given. Any of them may be a secret, so none is printed.
+/// A raw value with its origin. Any value may be a secret, so none is printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given {
     /// The text.
     pub text: Secret,
-    /// Where.
+    /// The origin of the value.
     pub origin: Origin,
 }
 
-/// The values of one source, or of all: flag name → values in order.
+/// The values of one or all sources, as an ordered list per flag name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values(BTreeMap<&'static str, Vec<Given>>);
 
 impl Values {
-    /// What was given for a flag; empty when nothing was.
+    /// Returns all values of a flag; empty if it is unset.
     pub fn all(&self, name: &str) -> &[Given] {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The value that counts of a flag that takes one: the last.
+    /// Returns the effective value of a single-valued flag, which is the last one.
     pub fn last(&self, name: &str) -> Option<&Given> {
         self.all(name).last()
     }
 
-    /// Sets all values of a flag. An empty list is a value too: it hides what a lower source says.
+    /// Sets all values of a flag. Even an empty list overrides lower-precedence sources.
     pub fn set(&mut self, name: &'static str, values: Vec<Given>) {
         self.0.insert(name, values);
     }
@@ -63,7 +63,7 @@ impl Values {
         self.0.entry(name).or_default().extend(values);
     }
 
-    /// Adds what the command line says; nothing is not an empty list.
+    /// Collects the command-line values. A flag without values is unset rather than an empty list.
     pub fn from_command_line<'a>(
         given: impl IntoIterator<Item = (&'static str, Vec<&'a str>)>,
     ) -> Self {
@@ -77,7 +77,8 @@ impl Values {
         values
     }
 
-    /// What the environment says, for the flags of `command`. An empty variable counts as unset.
+    /// Collects the environment values for the flags of `command`. An empty variable counts as
+    /// unset.
     pub fn from_environment(command: Command, read: impl Fn(&str) -> Option<String>) -> Self {
         let mut values = Self::default();
         for flag in FLAGS.iter().filter(|flag| command.has(flag)) {
@@ -91,8 +92,8 @@ impl Values {
         values
     }
 
-    /// Puts `self` above `lower`: per flag the upper source's values count as a whole, for lists
-    /// too.
+    /// Layers `self` over `lower`. For each flag, the upper source's values replace the lower ones
+    /// entirely, even for lists.
     pub fn over(mut self, lower: Self) -> Self {
         for (name, values) in lower.0 {
             self.0.entry(name).or_insert(values);
@@ -101,7 +102,7 @@ impl Values {
     }
 }
 
-/// Splits what `flag` separates by commas.
+/// Splits `text` at commas if `flag` is a comma-separated list.
 pub(crate) fn split(flag: &Flag, text: &str) -> Vec<String> {
     match flag.kind {
         Kind::List => text

@@ -5,7 +5,7 @@ use super::*;
 type Files = &'static [(&'static str, &'static str)];
 type Case = (&'static str, Files, &'static str, &'static [&'static str]);
 
-/// Values of a command after merging: base file, drop-ins, command line, environment.
+/// Returns a command's values after merging the base file, drop-ins, command line and environment.
 fn merged(
     base: Option<&str>,
     drop_ins: &[(&str, &str)],
@@ -148,19 +148,19 @@ fn values_are_checked_where_they_were_given() {
     let cases = [
         ("server: http://x:1", "only https:// URLs are supported, invalid scheme: http://x:1"),
         ("server: https://u:p@x:1", "invalid server URL"),
-        ("https-listen-port: 70000", ":3:20: --https-listen-port is a port from 1 to 65535"),
-        ("bind-address: here", "--bind-address is an IP address"),
-        ("node-label: [novalue]", "--node-label is key=value"),
-        ("node-taint: ['a=b:Never']", "--node-taint is key=value:effect"),
+        ("https-listen-port: 70000", ":3:20: --https-listen-port must be a port from 1 to 65535"),
+        ("bind-address: here", "--bind-address must be an IP address"),
+        ("node-label: [novalue]", "--node-label must be key=value"),
+        ("node-taint: ['a=b:Never']", "--node-taint must be key=value:effect"),
         ("write-kubeconfig-mode: rw", "octal mode"),
         ("token-file: /nowhere/token", "--token-file /nowhere/token: No such file"),
         ("etcd-arg: heartbeat-interval=0", "must be a number above 0"),
-        ("etcd-arg: max-wals=5", "etcd-arg max-wals is not one that this store has"),
+        ("etcd-arg: max-wals=5", "etcd-arg max-wals is not supported by this store"),
         (
             "etcd-arg: [heartbeat-interval=500]",
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[500ms]",
         ),
-        ("cluster-init: maybe", "--cluster-init is true or false"),
+        ("cluster-init: maybe", "--cluster-init must be true or false"),
     ];
     for (text, expected) in cases {
         let error = server(text).unwrap_err().to_string();
@@ -175,7 +175,8 @@ fn a_token_file_wins_over_a_token() {
     let text = format!("token: plain\ntoken-file: {}", file.path().display());
     let node = server(&text).unwrap().node;
     assert_eq!(node.token.as_ref().unwrap().expose(), "from-file");
-    // A rotation writes the file while the node runs; a file that went away takes nothing back.
+    // A rotation rewrites the file while the node runs. If the file disappears, the configured
+    // token applies.
     std::fs::write(file.path(), "rotated\n").unwrap();
     assert_eq!(node.token_now().unwrap().expose(), "rotated");
     drop(file);

@@ -1,9 +1,10 @@
-//! The state as etcd's own database: what `etcdctl snapshot save` gets of a member, and what a cluster
-//! begins with that moves in from etcd or K3s.
+//! Converts between the state and etcd's database format. This is what `etcdctl snapshot save`
+//! receives from a member, and what a cluster migrated from etcd or K3s starts from.
 //!
-//! `schema` is which bucket holds what (etcd `server/storage/schema`, of etcd 3.5), `write` and
-//! `load` go from the state to a file and back, `tell` says what is in one. A bucket of our own holds
-//! what etcd does not know; etcd leaves it alone. Knows nothing of pages: those are `store::bolt`'s.
+//! `schema` defines the contents of each bucket (etcd 3.5, `server/storage/schema`), `write` and
+//! `load` convert the state to a file and back, and `tell` summarizes a file. An extra bucket,
+//! which etcd ignores, holds data that etcd has no place for. The page format is handled by
+//! `store::bolt`.
 
 mod bump;
 mod read;
@@ -30,63 +31,63 @@ pub(crate) use write::write;
 use crate::store::bolt::BoltError;
 use crate::store::state::ImportError;
 
-/// etcd appends a SHA-256 to its snapshots, whose databases are multiples of this
-/// (etcd `etcdutl/snapshot/v3_snapshot.go`).
+/// The alignment of an etcd database. A snapshot has a SHA-256 appended after it (etcd
+/// `etcdutl/snapshot/v3_snapshot.go`).
 const ALIGN: u64 = 512;
 const HASH_BYTES: u64 = 32;
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// What of the SHA-256 that etcd puts behind a snapshot.
+/// The policy for checking the SHA-256 that etcd appends to a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HashCheck {
-    /// It must be there and be right.
+    /// The hash must be present and correct.
     Needed,
-    /// It must be right if it is there: a copy of a data directory's database has none.
+    /// The hash must be correct if present. A database copied from a data directory has none.
     IfThere,
-    /// It may be wrong.
+    /// The hash is not checked.
     Skipped,
 }
 
-/// Why a database cannot be read.
+/// An error from reading a database.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
-    /// The operating system refused.
+    /// An I/O error.
     #[error("it cannot be read")]
     Io(#[from] io::Error),
-    /// Its pages are not right.
+    /// The bbolt pages are invalid.
     #[error(transparent)]
     Bolt(#[from] BoltError),
-    /// It is not what was saved.
-    #[error("it is damaged: its SHA-256 is not the one at its end; use another one")]
+    /// The content does not match the trailing hash.
+    #[error("it is damaged: its SHA-256 does not match the one at its end; use another one")]
     Hash,
-    /// It has none, and one was asked for.
-    #[error("it has no hash at its end: it is cut off, or a copy of a data directory's database")]
+    /// The required trailing hash is missing.
+    #[error("it has no hash at its end: it is truncated, or a copy of a data directory's database")]
     NoHash,
-    /// Its size is none of a database.
-    #[error("it is cut off: its size is no multiple of 512, with or without a SHA-256 behind")]
+    /// The file size is not valid for a database.
+    #[error("it is truncated: its size is not a multiple of 512, with or without a trailing SHA-256")]
     Size,
-    /// It has no keys of etcd's.
-    #[error("it is no database of etcd's: it has no bucket `key`")]
+    /// The database has no `key` bucket.
+    #[error("it is not an etcd database: it has no bucket `key`")]
     NoKeys,
-    /// A bucket holds what etcd would not put there.
+    /// A bucket has content that etcd would not write.
     #[error("its bucket `{bucket}` is damaged: {why}")]
     Content {
         /// The bucket.
         bucket: &'static str,
-        /// What is wrong.
+        /// The description of the problem.
         why: String,
     },
-    /// What it holds makes no state.
+    /// The content cannot be imported as a state.
     #[error(transparent)]
     State(#[from] ImportError),
 }
 
-/// A database without what may stand behind it.
+/// The extent of a database within a file, excluding any trailing hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Body {
-    /// Its size.
+    /// The size of the database.
     pub(crate) bytes: u64,
-    /// Whether a SHA-256 stands behind it, which was right.
+    /// Whether a trailing SHA-256 was present and verified.
     pub(crate) is_hashed: bool,
 }
 
@@ -112,7 +113,7 @@ pub fn body(file: &File, check: HashCheck) -> Result<Body, DatabaseError> {
     }
 }
 
-/// SHA-256 of a file's first `bytes`.
+/// Returns the SHA-256 of the first `bytes` of a file.
 pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -121,7 +122,7 @@ pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
         let want = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(chunk.len());
         let read = file.read_at(chunk.get_mut(..want).unwrap_or_default(), at)?;
         if read == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it became shorter"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file shrank while it was being read"));
         }
         hasher.update(chunk.get(..read).unwrap_or_default());
         at += read as u64;

@@ -1,4 +1,5 @@
-//! From a database to the state. The file is anybody's: what etcd would not write is refused.
+//! Loads the state from an etcd database. The file is untrusted: anything that etcd would not write
+//! is rejected.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -18,11 +19,11 @@ use crate::store::mvcc::Numbers;
 use crate::store::state::{Applied, Assembly, Header, Piece};
 use crate::store::types::{ClusterId, MemberRecord, Revision};
 
-/// Room is left for terms and log entries to come.
+/// The largest accepted number, which leaves headroom for future terms and log entries.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 
-/// Reads a database to its end: keys with all their revisions, leases, users, alarms. Of its members
-/// only the numbers are kept, for a reset to know who is gone. Blocks on the disk.
+/// Reads a whole database: keys with all their revisions, leases, users and alarms. Only the IDs of
+/// the members are kept, so that a reset knows which ones to remove. Blocks on disk I/O.
 pub(crate) fn load(file: &File, check: HashCheck) -> Result<Loaded, DatabaseError> {
     let body = body(file, check)?;
     let mut database = Database::open(file, body.bytes)?;
@@ -51,17 +52,17 @@ pub(crate) fn load(file: &File, check: HashCheck) -> Result<Loaded, DatabaseErro
     reading.finish()
 }
 
-/// A pair that is not what it should be.
+/// Creates the error for an invalid entry in `bucket`.
 fn wrong(bucket: &'static str, why: impl Into<String>) -> DatabaseError {
     DatabaseError::Content { bucket, why: why.into() }
 }
 
 fn number(bucket: &'static str, value: &[u8]) -> Result<u64, DatabaseError> {
-    let bytes = value.try_into().map_err(|_| wrong(bucket, "a number has not eight bytes"))?;
+    let bytes = value.try_into().map_err(|_| wrong(bucket, "a number is not eight bytes long"))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// A message and nothing else.
+/// Decodes `value` as exactly one protobuf message.
 fn message<M: prost::Message + Default>(
     bucket: &'static str,
     value: &[u8],
@@ -73,14 +74,14 @@ fn text(bucket: &'static str, bytes: Vec<u8>) -> Result<String, DatabaseError> {
     String::from_utf8(bytes).map_err(|_| wrong(bucket, "a name is not UTF-8"))
 }
 
-/// Takes in a pair of a bucket.
+/// A handler for one key-value pair of a bucket.
 type Take = fn(&mut Reading, &[u8], &[u8]) -> Result<(), DatabaseError>;
 
-/// A database as far as it was read.
+/// The partial state built while reading a database.
 struct Reading {
     assembly: Assembly,
     auth: Auth,
-    /// The newest revision of any key, 1 without one, as in etcd.
+    /// The newest revision of any key, or 1 if there are no keys, as in etcd.
     revision: Revision,
     compact_revision: Revision,
     applied: Applied,
@@ -102,7 +103,7 @@ impl Reading {
     fn key(&mut self, at: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
         let bad = |why: &str| wrong(schema::KEY, why);
         let (modified, sub, is_tombstone) =
-            schema::parse_revision(at).ok_or_else(|| bad("a key is no revision"))?;
+            schema::parse_revision(at).ok_or_else(|| bad("a key is not a revision"))?;
         self.revision = self.revision.max(modified);
         // `etcdutl snapshot restore --bump-revision` leaves a revision without a pair.
         if value.is_empty() {
@@ -118,7 +119,7 @@ impl Reading {
             && (1..=modified).contains(&pair.create_revision)
             && (1..=modified).contains(&pair.version);
         if !is_right {
-            return Err(bad(&format!("revision {modified} holds that of another")));
+            return Err(bad(&format!("revision {modified} holds an entry of another revision")));
         }
         let numbers = Numbers {
             modified,
@@ -137,13 +138,13 @@ impl Reading {
             if number <= NUMBER_MAX {
                 Ok(number)
             } else {
-                Err(wrong(schema::META, "a number is absurd"))
+                Err(wrong(schema::META, "a number is out of range"))
             }
         };
         match std::str::from_utf8(name).unwrap_or_default() {
             schema::INDEX => self.applied.index = bounded(value)?,
             schema::TERM => self.applied.term = bounded(value)?,
-            // One that was scheduled etcd would finish when it starts.
+            // etcd would finish a scheduled compaction at startup, so treat it as finished.
             schema::COMPACT_FINISHED | schema::COMPACT_SCHEDULED => {
                 let (revision, ..) = schema::parse_revision(value)
                     .ok_or_else(|| wrong(schema::META, "a compaction has no revision"))?;
@@ -176,7 +177,7 @@ impl Reading {
 
     fn member(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
         let id = std::str::from_utf8(key).ok().and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        let id = id.ok_or_else(|| wrong(schema::MEMBERS, "a member has no number"))?;
+        let id = id.ok_or_else(|| wrong(schema::MEMBERS, "a member has an invalid ID"))?;
         self.assembly.add(Piece::Member(MemberRecord { id, ..MemberRecord::default() }));
         Ok(())
     }
@@ -207,7 +208,7 @@ impl Reading {
         let permissions: Option<Vec<_>> =
             role.permissions.into_iter().map(convert::permission).collect();
         let mut permissions =
-            permissions.ok_or_else(|| wrong(schema::ROLES, "a permission is of no known kind"))?;
+            permissions.ok_or_else(|| wrong(schema::ROLES, "a permission has an unknown type"))?;
         permissions.sort_by(|one, other| one.range.key.cmp(&other.range.key));
         self.auth.roles.insert(text(schema::ROLES, role.name)?, permissions);
         Ok(())
@@ -226,7 +227,7 @@ impl Reading {
 
     fn finish(mut self) -> Result<Loaded, DatabaseError> {
         self.assembly.add(Piece::Auth(Box::new(self.auth)));
-        // As etcd: what was compacted was there.
+        // As in etcd, the revision is at least the compacted revision.
         let revision = self.revision.max(self.compact_revision);
         let compact_revision = self.compact_revision;
         let term = self.applied.term;

@@ -1,4 +1,4 @@
-//! Which bucket of etcd's database holds what, and how (etcd `server/storage/schema/bucket.go`).
+//! The buckets of etcd's database and their encodings (etcd `server/storage/schema/bucket.go`).
 
 use serde::Serialize;
 
@@ -7,27 +7,27 @@ use crate::rpc::pb::{authpb, mvccpb};
 use crate::store::mvcc::Version;
 use crate::store::types::{MemberId, Revision};
 
-/// A revision each, with the pair that was put in it.
+/// The key-value pairs, by revision.
 pub(super) const KEY: &str = "key";
-/// Numbers of the whole.
+/// Database-wide metadata.
 pub(super) const META: &str = "meta";
-/// Leases by number.
+/// Leases by ID.
 pub(super) const LEASE: &str = "lease";
-/// Alarms; all of each is its key.
+/// Alarms. Each is encoded entirely in its key.
 pub(super) const ALARM: &str = "alarm";
 /// The cluster's version.
 pub(super) const CLUSTER: &str = "cluster";
-/// Members by number in hex.
+/// Members by hex ID.
 pub(super) const MEMBERS: &str = "members";
-/// Those that were removed.
+/// Removed members.
 pub(super) const MEMBERS_REMOVED: &str = "members_removed";
-/// Whether users have to log in.
+/// The authentication settings.
 pub(super) const AUTH: &str = "auth";
 /// Users by name.
 pub(super) const USERS: &str = "authUsers";
 /// Roles by name.
 pub(super) const ROLES: &str = "authRoles";
-/// What etcd does not know: see docs/storage.md.
+/// Data specific to k3sup-rs, which etcd ignores; see docs/storage.md.
 pub(super) const OWN: &str = "k3sup";
 
 /// In [`META`]: the last applied log entry's index and term, 8 bytes each.
@@ -35,7 +35,7 @@ pub(super) const INDEX: &str = "consistent_index";
 pub(super) const TERM: &str = "term";
 /// Raft's membership, JSON.
 pub(super) const CONF_STATE: &str = "confState";
-/// Revisions as in [`KEY`].
+/// The compaction revisions, encoded as in [`KEY`].
 pub(super) const COMPACT_FINISHED: &str = "finishedCompactRev";
 pub(super) const COMPACT_SCHEDULED: &str = "scheduledCompactRev";
 /// In [`AUTH`].
@@ -44,20 +44,21 @@ pub(super) const AUTH_REVISION: &str = "authRevision";
 /// In [`CLUSTER`].
 pub(super) const CLUSTER_VERSION: &str = "clusterVersion";
 pub(super) const DOWNGRADE: &str = "downgrade";
-/// What etcd 3.5 writes there.
+/// The values that etcd 3.5 writes for those keys.
 pub(super) const CLUSTER_VERSION_WRITTEN: &str = "3.5.0";
 pub(super) const NO_DOWNGRADE: &str = r#"{"target-version":"","enabled":false}"#;
-/// In [`OWN`]: the cluster's number, when the file was made, and before each of the system's records.
+/// In [`OWN`]: the cluster ID, the file's creation time, and the prefix of system records.
 pub(super) const OWN_CLUSTER: &str = "cluster";
 pub(super) const OWN_CREATED: &str = "created";
 pub(super) const OWN_SYSTEM: &str = "system/";
 
-/// A revision as a key.
+/// The length of an encoded revision.
 const REVISION_BYTES: usize = 17;
-/// Behind the revision of a deletion.
+/// The suffix that marks the revision of a deletion.
 const TOMBSTONE: u8 = b't';
 
-/// `main ‖ '_' ‖ sub`, and a `t` on a deletion (etcd `server/storage/mvcc/revision.go`).
+/// Encodes a revision as `main ‖ '_' ‖ sub`, followed by `t` for a deletion (etcd
+/// `server/storage/mvcc/revision.go`).
 pub(super) fn revision_key(main: Revision, sub: u32, is_tombstone: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(REVISION_BYTES + 1);
     key.extend_from_slice(&main.to_be_bytes());
@@ -69,7 +70,7 @@ pub(super) fn revision_key(main: Revision, sub: u32, is_tombstone: bool) -> Vec<
     key
 }
 
-/// Revision, place in it, and whether it is a deletion.
+/// Decodes a revision key into the main revision, the sub-revision, and whether it is a deletion.
 pub(super) fn parse_revision(key: &[u8]) -> Option<(Revision, u32, bool)> {
     let (main, rest) = key.split_first_chunk::<8>()?;
     let rest = rest.strip_prefix(b"_")?;
@@ -81,11 +82,11 @@ pub(super) fn parse_revision(key: &[u8]) -> Option<(Revision, u32, bool)> {
     };
     let main = Revision::from_be_bytes(*main);
     let sub = u32::try_from(u64::from_be_bytes(*sub)).ok()?;
-    // Room is left for those to come.
+    // Leave headroom for future revisions.
     (0..=Revision::MAX / 2).contains(&main).then_some((main, sub, is_tombstone))
 }
 
-/// What stands under a revision. Of a deletion only the key.
+/// Returns the value stored under a revision. A deletion stores only the key.
 pub(super) fn pair(version: &Version) -> mvccpb::KeyValue {
     if version.is_tombstone() {
         let key = version.key().to_bytes();

@@ -1,4 +1,4 @@
-//! What `etcdutl snapshot status` says of a database, computed as etcd does it
+//! Computes the output of `etcdutl snapshot status` as etcd does
 //! (`etcdutl/snapshot/v3_snapshot.go`, `Status`).
 
 use std::fs::File;
@@ -7,20 +7,20 @@ use super::{Body, DatabaseError, schema};
 use crate::store::bolt::{BoltError, Database};
 use crate::store::types::Revision;
 
-/// A database in four numbers.
+/// The summary numbers of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
     /// CRC-32C of all buckets' names, keys and values.
     pub hash: u32,
     /// The newest revision.
     pub revision: Revision,
-    /// The pairs of all buckets.
+    /// The number of key-value pairs in all buckets.
     pub total_keys: u64,
-    /// Size of the database, a multiple of its pages.
+    /// The size of the database, a multiple of the page size.
     pub bytes: u64,
 }
 
-/// Reads all of a database. Blocks on the disk.
+/// Reads a whole database and returns its status. Blocks on disk I/O.
 pub fn status(file: &File, body: Body) -> Result<Status, DatabaseError> {
     let mut database = Database::open(file, body.bytes)?;
     let mut status = Status { hash: 0, revision: 0, total_keys: 0, bytes: database.bytes() };

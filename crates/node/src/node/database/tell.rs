@@ -1,5 +1,5 @@
-//! What a person wants to know of a database before a cluster is restored from it: its revision, how
-//! many keys it has, whose it is, and whose token its cluster had. In little memory.
+//! Summarizes a database before a restore, using little memory: its revision, key count, cluster
+//! and token hashes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -14,32 +14,33 @@ use crate::rpc::pb::mvccpb;
 use crate::store::bolt::{BoltError, Bucket, Database};
 use crate::store::types::{ClusterId, Revision};
 
-/// What a database tells of itself.
+/// The summary of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Told {
     /// The newest revision.
     pub(crate) revision: Revision,
-    /// How many keys there are.
+    /// The number of live keys.
     pub(crate) keys: u64,
-    /// What stands behind `/bootstrap/` in the keys of K3s's bootstrap data: the first twelve digits of
-    /// the hash of the token (`pkg/cluster/encrypt.go`, `storageKey`).
+    /// The suffixes after `/bootstrap/` in the keys of K3s's bootstrap data: the first twelve
+    /// digits of each token's hash (`pkg/cluster/encrypt.go`, `storageKey`).
     pub(crate) bootstrap: Vec<String>,
-    /// The newest K3s that Kubernetes' nodes say they run.
+    /// The newest K3s version that the Kubernetes nodes report.
     pub(crate) k3s: Option<String>,
-    /// The cluster, when this program wrote it.
+    /// The cluster ID, if k3sup-rs wrote the database.
     pub(crate) cluster: Option<ClusterId>,
-    /// When it was written, by this program, in milliseconds since 1970.
+    /// The creation time in milliseconds since the Unix epoch, if k3sup-rs wrote the database.
     pub(crate) created_unix_ms: Option<u64>,
-    /// Those of this program's own records that were asked for.
+    /// The requested system records.
     pub(crate) system: BTreeMap<String, Bytes>,
 }
 
 const BOOTSTRAP: &[u8] = b"/bootstrap/";
 
-/// Where Kubernetes keeps its nodes.
+/// The key prefix of Kubernetes nodes.
 const NODES: &[u8] = b"/registry/minions/";
 
-/// Reads all keys of a database whose hash was checked, if it has one, and the records `wanted`.
+/// Summarizes a database whose hash, if any, was already checked. Reads all keys and the system
+/// records in `wanted`.
 pub(crate) fn tell(file: &File, body: Body, wanted: &[&str]) -> Result<Told, DatabaseError> {
     let mut database = Database::open(file, body.bytes)?;
     let buckets = database.buckets()?;
@@ -77,7 +78,7 @@ fn read_keys(
     database.pairs(bucket, |at, value| {
         let revision = schema::parse_revision(at);
         let (revision, _, is_deletion) =
-            revision.ok_or_else(|| wrong("a key is no revision".to_owned()))?;
+            revision.ok_or_else(|| wrong("a key is not a revision".to_owned()))?;
         told.revision = told.revision.max(revision);
         if value.is_empty() {
             return Ok(());

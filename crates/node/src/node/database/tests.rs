@@ -1,4 +1,5 @@
-//! Tests of the state as etcd's database: out and in again it is the same, damage is refused.
+//! Tests that the state round-trips through etcd's database format, and that corruption is
+//! rejected.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -42,7 +43,7 @@ fn delete(from: &str, to: &str) -> DeleteRange {
 fn state_of(commands: impl IntoIterator<Item = Command>) -> Arc<State> {
     let state = Arc::new(State::new());
     for (index, command) in (1..).zip(commands) {
-        // A compaction of what is compacted is refused, among others.
+        // Some commands are refused, such as compacting an already compacted revision.
         drop(state.apply(index, 3, command));
     }
     state
@@ -63,7 +64,7 @@ fn auth() -> Vec<AuthChange> {
     ]
 }
 
-/// A state with something of everything, except members, which do not come over.
+/// Returns a state with every kind of content except members, which do not round-trip.
 fn filled(keys: usize, compact: Option<i64>) -> Arc<State> {
     let mut commands = vec![
         Command::LeaseGrant { id: 7, ttl: 60 },
@@ -142,7 +143,7 @@ fn out_and_in_again_it_is_the_same() {
 
 #[test]
 fn many_keys_keep_their_order() {
-    // More than are looked at in one step, before the compaction and after.
+    // Use more keys than one step processes, both before and after the compaction.
     let keys = |from: i64| {
         (0..3000).map(move |at| put(&format!("{:05}", at * 7 % 3001), &from.to_string(), 0))
     };
@@ -185,7 +186,7 @@ fn a_hash_behind_it_is_checked() {
     let mut hashed = [&database[..], &Sha256::digest(&database)].concat();
     assert!(body(&file_of(&hashed)).unwrap().is_hashed);
     assert!(load(&file_of(&hashed)).is_ok());
-    // A place that nothing else looks at: the end of the last page.
+    // Corrupt a byte that only the hash covers: the end of the last page.
     hashed[database.len() - 1] ^= 1;
     assert!(matches!(load(&file_of(&hashed)), Err(DatabaseError::Hash)));
     assert!(super::load(&file_of(&hashed), HashCheck::Skipped).is_ok());
@@ -235,16 +236,16 @@ fn what_etcd_would_not_write_is_refused() {
         load(&out.finish().unwrap()).map(|_| ()).unwrap_err().to_string()
     };
     let at = schema::revision_key(5, 0, false);
-    assert!(with(schema::KEY, b"k", b"").contains("a key is no revision"));
+    assert!(with(schema::KEY, b"k", b"").contains("a key is not a revision"));
     assert!(with(schema::KEY, &at, b"\xff\xff").contains("bucket `key` is damaged"));
     // A pair of another revision.
     let pair = [0x0a, 1, b'k', 0x10, 4, 0x18, 4, 0x20, 1];
-    assert!(with(schema::KEY, &at, &pair).contains("revision 5 holds that of another"));
+    assert!(with(schema::KEY, &at, &pair).contains("revision 5 holds an entry of another revision"));
     let leased = [0x0a, 1, b'k', 0x10, 5, 0x18, 5, 0x20, 1, 0x30, 9];
     assert!(with(schema::KEY, &at, &leased).contains("attached to lease 9"));
     let huge = schema::revision_key(i64::MAX, 0, false);
-    assert!(with(schema::KEY, &huge, &pair).contains("a key is no revision"));
-    assert!(with(schema::META, b"term", &[0xff; 8]).contains("a number is absurd"));
+    assert!(with(schema::KEY, &huge, &pair).contains("a key is not a revision"));
+    assert!(with(schema::META, b"term", &[0xff; 8]).contains("a number is out of range"));
     assert!(with(schema::META, b"term", &[0; 3]).contains("eight bytes"));
     assert!(with(schema::LEASE, &[0; 8], b"").contains("bucket `lease`"));
     let mut empty = Writer::new(tempfile::tempfile().unwrap()).unwrap();
@@ -269,7 +270,7 @@ fn a_revision_without_a_pair_counts() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
 
-    /// Whatever is changed in it, loading ends: with an error, or with what can be read.
+    /// Loading a corrupted database always terminates, with an error or a readable state.
     #[test]
     fn damage_is_survived(
         changes in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..30),
@@ -290,11 +291,11 @@ proptest! {
             prop_assert!(tell(&file, body(&file).unwrap(), &[]).is_ok());
         }
         if cut.is_some_and(|cut| cut * 512 < CONTENT.len()) {
-            prop_assert!(load(&file).is_err(), "it is cut off");
+            prop_assert!(load(&file).is_err(), "the database is truncated");
         }
     }
 
-    /// With a hash behind it, no change goes unseen.
+    /// With a trailing hash, every change is detected.
     #[test]
     fn with_a_hash_no_change_goes_unseen(at in any::<usize>(), bit in 0..8_u8) {
         static CONTENT: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(|| {

@@ -1,4 +1,4 @@
-//! From the state to a database, in one pass.
+//! Writes the state as an etcd database in a single pass.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,17 +16,17 @@ use crate::store::bolt::Writer;
 use crate::store::state::Dump;
 use crate::store::types::{ClusterId, MemberId, Revision};
 
-/// How much is written at once.
+/// The size of the write buffer.
 const BUFFER_BYTES: usize = 256 * 1024;
 
 type Database = Writer<BufWriter<File>>;
 
-/// Writes a moment of the state of `cluster` into `file`, which must be empty. Nothing is synced.
-/// Blocks on the disk.
+/// Writes a point-in-time dump of the state of `cluster` into `file`, which must be empty. Does not
+/// sync. Blocks on disk I/O.
 pub(crate) fn write(file: File, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
     let standing = standing(dump.membership.as_ref())?;
     let mut out = Writer::new(BufWriter::with_capacity(BUFFER_BYTES, file))?;
-    // In the order of their names.
+    // Buckets must be written in name order.
     alarms(&mut out, dump)?;
     auth(&mut out, dump)?;
     out.bucket(schema::CLUSTER)?;
@@ -46,7 +46,7 @@ pub(crate) fn write(file: File, cluster: ClusterId, dump: &Dump) -> io::Result<(
     Ok(())
 }
 
-/// Puts pairs into a bucket in order.
+/// Writes pairs into the current bucket in key order.
 fn put_all(out: &mut Database, pairs: BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> {
     pairs.into_iter().try_for_each(|(key, value)| out.put(&key, &value))
 }
@@ -84,7 +84,7 @@ fn user_record(name: &str, user: &User) -> UserRecord {
     }
 }
 
-/// What etcd does not know.
+/// Writes the k3sup-rs bucket, which etcd ignores.
 fn own(out: &mut Database, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
     out.bucket(schema::OWN)?;
     out.put(schema::OWN_CLUSTER.as_bytes(), &cluster.to_be_bytes())?;
@@ -133,7 +133,7 @@ fn meta(out: &mut Database, dump: &Dump, standing: &Standing) -> io::Result<()> 
     out.put(schema::INDEX.as_bytes(), &index.to_be_bytes())?;
     if dump.compact_revision > 0 {
         let compacted = |revision: Revision| schema::revision_key(revision, 0, false);
-        // What the compaction forgets is left out already.
+        // The compacted versions are already omitted.
         out.put(schema::COMPACT_FINISHED.as_bytes(), &compacted(dump.compact_revision))?;
         out.put(schema::COMPACT_SCHEDULED.as_bytes(), &compacted(dump.compact_revision))?;
     }

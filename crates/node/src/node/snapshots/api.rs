@@ -1,4 +1,4 @@
-//! `POST /db/snapshot`: K3s's words for what a keeper does.
+//! `POST /db/snapshot`: the K3s-compatible API for snapshot operations.
 
 use std::path::PathBuf;
 
@@ -10,56 +10,56 @@ use crate::cluster::snapshots::SnapshotView;
 use crate::node::config::S3Config;
 use crate::raft::api::RaftStatus;
 
-/// A request.
+/// A snapshot request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SnapshotRequest {
-    /// What to do.
+    /// The operation to perform.
     pub operation: Operation,
-    /// What a new name begins with, or the names to remove.
+    /// The base name of a new snapshot, or the names to delete.
     pub name: Vec<String>,
     /// Directory on the server.
     pub dir: Option<String>,
-    /// In a zip archive.
+    /// Whether to compress the snapshot as a zip archive.
     pub compress: Option<bool>,
-    /// How many stay.
+    /// The number of snapshots to keep.
     pub retention: Option<usize>,
-    /// Settings of S3; the server's own when not said.
+    /// The S3 settings; defaults to the server's.
     pub s3: Option<S3Config>,
-    /// Leave S3 out, whatever the server's settings.
+    /// Whether to skip S3, regardless of the server's settings.
     pub without_s3: bool,
 }
 
-/// What to do with snapshots.
+/// A snapshot operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Operation {
-    /// Take one.
+    /// Take a snapshot.
     Save,
-    /// List them.
+    /// List the snapshots.
     #[default]
     List,
-    /// Remove what the retention lets go.
+    /// Delete the snapshots that exceed the retention.
     Prune,
-    /// Remove some.
+    /// Delete the named snapshots.
     Delete,
 }
 
-/// The answer to everything but a list.
+/// The response to every operation except a list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotAnswer {
     /// Names of new snapshots.
     pub created: Vec<String>,
-    /// Names of removed ones.
+    /// Names of deleted snapshots.
     pub deleted: Vec<String>,
-    /// What did not work beside it; K3s has no such field.
+    /// Non-fatal problems. K3s has no such field.
     pub problems: Vec<String>,
-    /// The new snapshots with all that is known of them; K3s has no such field.
+    /// The full metadata of the new snapshots. K3s has no such field.
     pub snapshots: Vec<SnapshotView>,
 }
 
-/// The answer to a list, in K3s's form with all that is known beside it.
+/// The response to a list request: K3s's format, plus the full metadata.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotList {
@@ -68,20 +68,20 @@ pub struct SnapshotList {
     /// `v1`.
     #[serde(rename = "apiVersion")]
     pub api_version: String,
-    /// Nothing.
+    /// Always empty.
     pub metadata: Json,
     /// K3s's `ETCDSnapshotFile`s.
     pub items: Vec<Json>,
-    /// The same with all that is known of them; K3s has no such field.
+    /// The full metadata of the same snapshots. K3s has no such field.
     pub snapshots: Vec<SnapshotView>,
-    /// What could not be listed; K3s has no such field.
+    /// Errors from locations that could not be listed. K3s has no such field.
     pub problems: Vec<String>,
 }
 
-/// Does what is asked for; the answer as JSON.
+/// Performs the requested operation and returns the response as JSON.
 ///
 /// # Errors
-/// As the keeper's.
+/// Returns the error of the underlying operation.
 pub async fn answer(
     keeper: &Keeper,
     request: SnapshotRequest,
@@ -103,7 +103,7 @@ pub async fn answer(
             let (snapshots, problems) = keeper.list(&wish).await?;
             return to_json(&list(snapshots, problems));
         }
-        // Never prunes, whatever retention is said: as in K3s.
+        // As in K3s, saving never prunes, even if a retention is given.
         Operation::Save => keeper.save(&wish, status).await?,
         Operation::Prune => keeper.prune(request.retention, &wish).await?,
         Operation::Delete => keeper.delete(&request.name, &wish).await?,
@@ -118,7 +118,7 @@ fn to_json<T: Serialize>(value: &T) -> Result<Json, KeepError> {
     serde_json::to_value(value).map_err(|error| KeepError::Disk(std::io::Error::other(error)))
 }
 
-/// As K3s lists them.
+/// Builds a list in K3s's format.
 pub fn list(snapshots: Vec<SnapshotView>, problems: Vec<String>) -> SnapshotList {
     SnapshotList {
         kind: "List".to_owned(),
@@ -154,7 +154,7 @@ fn item(view: &SnapshotView) -> Json {
     item
 }
 
-/// A time as K3s prints it.
+/// Formats a time as K3s does.
 pub fn rfc3339(unix_s: u64) -> String {
     let time = i64::try_from(unix_s).ok().and_then(|s| chrono::DateTime::from_timestamp(s, 0));
     time.map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true)).unwrap_or_default()

@@ -1,8 +1,8 @@
-//! The snapshot bundle: what it takes to restore a snapshot elsewhere, in one encrypted file.
+//! The snapshot bundle: everything needed to restore a snapshot elsewhere, in one encrypted file.
 //!
-//! The file is `age`'s. Inside: `k3supBDL`, the length of the manifest (u32, little endian), the manifest
-//! (JSON), the snapshot to the end. What is in it is believed when the snapshot's hash is the
-//! manifest's; `age` itself notices every other change.
+//! The file is in `age` format. The plaintext consists of `k3supBDL`, the manifest's length (u32,
+//! little endian), the manifest (JSON) and the snapshot. The content is accepted if the snapshot's
+//! hash matches the manifest; `age` itself detects any other modification.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,38 +30,38 @@ const FORMAT: u32 = 1;
 /// Longest manifest, in bytes.
 const MANIFEST_BYTES_MAX: u32 = 1024 * 1024;
 
-/// What an `age` file begins with.
+/// The first bytes of an `age` file.
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// What a bundle says of the snapshot in it.
+/// A bundle's description of its snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Manifest {
     /// Format of the bundle.
     pub format: u32,
     /// The cluster's name in its inventory.
     pub cluster_name: String,
-    /// What the cluster is.
+    /// The cluster's distribution.
     pub distribution: Distribution,
     /// The snapshot; its `sha256` is that of the bytes that follow.
     pub snapshot: SnapshotView,
-    /// When the bundle was made, seconds since 1970.
+    /// The bundle's creation time, in seconds since the Unix epoch.
     pub bundled_unix_s: u64,
-    /// Version of the program that made it.
+    /// The version of the program that created the bundle.
     pub version: String,
-    /// Versions of the servers' binaries by node, as far as they told.
+    /// The binary version of each server that reported one, by node.
     pub versions: BTreeMap<String, String>,
     /// The servers by name, each with its address.
     pub servers: BTreeMap<String, String>,
-    /// SHA-256 of the cluster's CA, when a server told it.
+    /// The SHA-256 of the cluster's CA, if a server reported it.
     pub ca_hash: Option<String>,
-    /// The cluster's token; without it a snapshot of K3s is of no use.
+    /// The cluster's token, without which a K3s snapshot is useless.
     pub token: Option<Sent>,
 }
 
 impl Manifest {
-    /// One of this format, for `snapshot` of the cluster `name`.
+    /// Creates a manifest in the current format for `snapshot` of the cluster `name`.
     pub fn new(name: &str, distribution: Distribution, snapshot: SnapshotView) -> Self {
         Self {
             format: FORMAT,
@@ -78,48 +78,49 @@ impl Manifest {
     }
 }
 
-/// For whom a bundle is encrypted, or with what it is opened.
+/// The key with which a bundle is encrypted or decrypted.
 #[derive(Clone, Debug)]
 pub enum Key {
     /// A passphrase.
     Passphrase(Secret),
-    /// `age1…` to encrypt to, lines with `AGE-SECRET-KEY-1…` to open with.
+    /// `age1…` recipients for encryption, or `AGE-SECRET-KEY-1…` lines for decryption.
     Keys(Vec<Secret>),
 }
 
-/// Why a bundle is not written or opened.
+/// An error from writing or opening a bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
     /// Reading or writing failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// A key is none.
+    /// A key is invalid.
     #[error(
-        "`{0}` is not a key of age: recipients begin with age1, identities with AGE-SECRET-KEY-1"
+        "`{0}` is not an age key: recipients begin with age1, identities with \
+             AGE-SECRET-KEY-1"
     )]
     Key(String),
-    /// It cannot be opened with this key.
+    /// The key cannot decrypt the bundle.
     #[error("the bundle cannot be opened: {0}")]
     Sealed(String),
-    /// It is none, or a damaged one.
+    /// The file is not a bundle, or is corrupt.
     #[error("it is not a snapshot bundle: {0}")]
     Content(String),
-    /// Made by a newer version.
+    /// The bundle was created by a newer version.
     #[error("the bundle has format {0}, this version reads up to {FORMAT}: use a newer version")]
     Newer(u32),
 }
 
-/// Whether a file is encrypted by `age`, by its first bytes.
+/// Returns whether a file is encrypted with `age`, judging by its first bytes.
 pub fn is_sealed(path: &Path) -> io::Result<bool> {
     let mut begin = Vec::new();
     File::open(path)?.take(AGE_MAGIC.len() as u64).read_to_end(&mut begin)?;
     Ok(begin == AGE_MAGIC)
 }
 
-/// Writes a bundle of `snapshot` into the new file `path`, 0600; durable afterwards.
+/// Durably writes a bundle of `snapshot` to the new file `path`, with mode 0600.
 ///
 /// # Errors
-/// There is no such file then, unless it was there before.
+/// On failure, no new file is left behind.
 pub fn seal(
     path: &Path,
     manifest: &Manifest,
@@ -130,7 +131,7 @@ pub fn seal(
     let file = create_private_file(path)?;
     let sealed = fill(file, encryptor, manifest, snapshot);
     if sealed.is_err() {
-        // The first error is the one to tell.
+        // Report the original error, not a cleanup failure.
         let _ = std::fs::remove_file(path);
     }
     sealed?;
@@ -152,7 +153,7 @@ fn fill(
     out.write_all(&text)?;
     let written = io::copy(snapshot, &mut out)?;
     if written != manifest.snapshot.bytes {
-        let why = format!("{written} bytes of {} came", manifest.snapshot.bytes);
+        let why = format!("received {written} of {} bytes", manifest.snapshot.bytes);
         return Err(BundleError::Content(why));
     }
     let file = out.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -177,11 +178,11 @@ fn encryptor(key: &Key) -> Result<Encryptor, BundleError> {
     }
 }
 
-/// Opens a bundle: gives its manifest, and puts the snapshot into the new file that `place` names for
-/// it, 0600, when its hash is the manifest's.
+/// Decrypts a bundle and returns its manifest. If the snapshot's hash matches the manifest, the
+/// snapshot is written with mode 0600 to the new file that `place` returns.
 ///
 /// # Errors
-/// There is no such file then, unless it was there before.
+/// On failure, no new file is left behind.
 pub fn open(
     path: &Path,
     key: &Key,
@@ -215,15 +216,15 @@ fn decrypt<R: io::BufRead>(
             let own = lines.iter().map(|line| line.expose().trim());
             let own = own.filter(|line| !line.is_empty() && !line.starts_with('#'));
             let identities = own.map(|line| {
-                // Never repeated: it is a secret.
+                // Do not include the line in the error, because it is a secret.
                 x25519::Identity::from_str(line).map_err(|_| BundleError::Key("…".to_owned()))
             });
             let identities = identities.collect::<Result<Vec<_>, _>>()?;
             let identities = identities.iter().map(|key| -> &dyn age::Identity { key });
             decryptor.decrypt(identities).map_err(sealed)
         }
-        (_, true) => Err(BundleError::Sealed("it wants a passphrase".to_owned())),
-        (_, false) => Err(BundleError::Sealed("it wants an identity of age".to_owned())),
+        (_, true) => Err(BundleError::Sealed("it requires a passphrase".to_owned())),
+        (_, false) => Err(BundleError::Sealed("it requires an age identity".to_owned())),
     }
 }
 
@@ -233,7 +234,7 @@ fn read_manifest(content: &mut impl Read) -> Result<Manifest, BundleError> {
     content.read_exact(&mut begin).map_err(cut)?;
     let (magic, length) = begin.split_at(MAGIC.len());
     if magic != MAGIC {
-        return Err(BundleError::Content("it does not begin as one".to_owned()));
+        return Err(BundleError::Content("the bundle header is missing".to_owned()));
     }
     let length = length.try_into().map_or(u32::MAX, u32::from_le_bytes);
     if length > MANIFEST_BYTES_MAX {
@@ -252,7 +253,7 @@ fn read_manifest(content: &mut impl Read) -> Result<Manifest, BundleError> {
     })
 }
 
-/// Copies just as many bytes as there should be, and checks their hash.
+/// Copies the expected number of bytes and verifies their hash.
 fn copy(content: &mut impl Read, file: &mut File, manifest: &Manifest) -> Result<(), BundleError> {
     let cut = |error: io::Error| BundleError::Content(error.to_string());
     let expected = manifest.snapshot.bytes;
@@ -269,7 +270,7 @@ fn copy(content: &mut impl Read, file: &mut File, manifest: &Manifest) -> Result
     }
     let found = hex::encode(hash.finalize());
     if written != expected || manifest.snapshot.sha256.as_ref() != Some(&found) {
-        return Err(BundleError::Content("its snapshot is not the one it says".to_owned()));
+        return Err(BundleError::Content("its snapshot does not match its manifest".to_owned()));
     }
     Ok(file.sync_all()?)
 }

@@ -1,4 +1,5 @@
-//! Copies of snapshots in S3. One that did not get there is sent again until it is there, and told of all the while.
+//! Uploads snapshots to S3. A failed upload is retried until it succeeds, and is reported in the
+//! meantime.
 
 use std::path::Path;
 
@@ -8,8 +9,8 @@ use crate::cluster::snapshots::{SnapshotName, SnapshotView};
 use crate::error::chain;
 
 impl Keeper {
-    /// Copies a snapshot that was just taken. `is_own` is whether the bucket is this server's own, where all of its
-    /// snapshots should be.
+    /// Uploads a snapshot that was just taken. `is_own` means that the bucket is the server's
+    /// configured one, which should hold all its snapshots.
     pub(super) async fn copy(
         &self,
         bucket: Result<Bucket, S3Error>,
@@ -30,7 +31,7 @@ impl Keeper {
             }
             Err(error) => {
                 let problem = chain(&error);
-                tracing::error!("snapshot {} stays here only: {problem}", view.name);
+                tracing::error!("cannot upload snapshot {}, so it exists only locally: {problem}", view.name);
                 if is_own {
                     self.count_failure();
                     self.owed.lock().insert(view.name.clone());
@@ -43,13 +44,13 @@ impl Keeper {
         }
     }
 
-    /// Whether S3 should have one that it has not.
+    /// Returns whether an expected snapshot is missing from S3.
     pub(crate) fn owes(&self) -> bool {
         self.standing.lock().not_in_s3.is_some()
     }
 
-    /// Sends what S3 should have and has not: the newest scheduled ones of this server, as many as are kept there,
-    /// and those whose copy failed.
+    /// Uploads the snapshots that S3 lacks: this server's newest scheduled ones, up to the S3
+    /// retention, and those whose upload failed.
     pub(crate) async fn catch_up(&self) {
         if let Err(error) = self.send_missing().await {
             let problem = chain(&error);

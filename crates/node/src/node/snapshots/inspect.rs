@@ -1,7 +1,6 @@
-//! Looking at a snapshot file: what it is, and whether all of it is right.
+//! Inspects and verifies snapshot files.
 //!
-//! A file that somebody else may have written is not believed: memory and disk are bounded, whatever
-//! it says of itself.
+//! The files are untrusted: memory and disk use are bounded regardless of what a file declares.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -20,17 +19,17 @@ use crate::raft::snapfile;
 use crate::store::fs::parent;
 use crate::store::snapshot::{SnapshotHeader, SnapshotReader, peek};
 
-/// What a zip archive begins with.
+/// The first bytes of a zip archive.
 const ZIP_MAGIC: [u8; 4] = *b"PK\x03\x04";
 
-/// So much of a disk is left free when an archive is unpacked to look at it.
+/// The disk space to leave free when an archive is unpacked for inspection.
 const FREE_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 
-/// What `path` says of itself, and what its name says; its content is not read. A file that cannot be
-/// read, or is none of a snapshot, says so in [`SnapshotView::problem`].
+/// Reads the metadata in the header and name of `path`, without reading its content. An unreadable
+/// or invalid file is reported in [`SnapshotView::problem`].
 ///
 /// # Errors
-/// Nothing is there, or it may not be opened.
+/// Fails if the file does not exist or cannot be opened.
 pub fn glance(path: &Path) -> io::Result<SnapshotView> {
     let (file, mut view) = open(path)?;
     if !view.compressed
@@ -41,10 +40,10 @@ pub fn glance(path: &Path) -> io::Result<SnapshotView> {
     Ok(view)
 }
 
-/// As [`glance`], with all of it read and checked, as a restore would.
+/// Like [`glance`], but reads and verifies the whole file, as a restore would.
 ///
 /// # Errors
-/// Nothing is there, or it cannot be read.
+/// Fails if the file does not exist or cannot be read.
 pub fn inspect(path: &Path) -> io::Result<SnapshotView> {
     let (file, mut view) = open(path)?;
     view.sha256 = Some(hex::encode(database::hash(&file, view.bytes)?));
@@ -60,17 +59,17 @@ pub fn inspect(path: &Path) -> io::Result<SnapshotView> {
     Ok(view)
 }
 
-/// The content of a snapshot: the file itself, or what is in it when it is a zip archive, in a file
-/// without a name beside it.
+/// Returns the content of a snapshot: the file itself or, for a zip archive, its content unpacked
+/// into an unnamed file next to it.
 ///
 /// # Errors
-/// Why not, in words for a person.
+/// Returns a message for the user.
 pub fn content(path: &Path) -> Result<File, String> {
     let (file, view) = open(path).map_err(|error| format!("{}: {error}", path.display()))?;
     if view.compressed { unpack(&file, path) } else { Ok(file) }
 }
 
-/// Opens a regular file. A pipe in its place holds nobody up, a link leads nowhere.
+/// Opens a regular file, without blocking on a FIFO or following a symbolic link.
 fn open(path: &Path) -> io::Result<(File, SnapshotView)> {
     let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW;
     let flags = i32::try_from(flags.bits()).unwrap_or(0);
@@ -97,7 +96,7 @@ fn open(path: &Path) -> io::Result<(File, SnapshotView)> {
     Ok((file, view))
 }
 
-/// What a file that is no archive says of itself.
+/// Reads the header of an uncompressed file into `view`.
 fn describe(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String> {
     if database::looks_like_one(file) {
         view.format = SnapshotFormat::Etcd;
@@ -118,7 +117,7 @@ fn note(view: &mut SnapshotView, header: &SnapshotHeader) {
     }
 }
 
-/// Reads all of a file that is no archive.
+/// Reads and verifies a whole uncompressed file.
 fn check(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String> {
     if database::looks_like_one(file) {
         return check_etcd(file, view);
@@ -132,7 +131,7 @@ fn check(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String
     Ok(())
 }
 
-/// Reads all of a database of etcd's.
+/// Reads and verifies a whole etcd database.
 fn check_etcd(file: &File, view: &mut SnapshotView) -> Result<(), String> {
     view.format = SnapshotFormat::Etcd;
     let body = database::body(file, HashCheck::IfThere).map_err(|error| chain(&error))?;
@@ -155,7 +154,7 @@ fn token_hash(settings: Option<&Bytes>) -> Option<String> {
     Some(settings.server_secret)
 }
 
-/// Unpacks the one file of an archive, as far as the disk has room for it.
+/// Unpacks the single file of an archive, if the disk has enough space.
 fn unpack(file: &File, path: &Path) -> Result<File, String> {
     let damaged = |error: &dyn std::fmt::Display| format!("it is a damaged zip archive: {error}");
     let mut file = file;
@@ -169,22 +168,23 @@ fn unpack(file: &File, path: &Path) -> Result<File, String> {
     let size = entry.size();
     if size > room {
         return Err(format!(
-            "what is in the zip archive says that it has {size} bytes, and {} has room for {room}",
+            "the content of the zip archive declares {size} bytes, but {} has room for \
+                 only {room}",
             directory.display()
         ));
     }
     let mut content = tempfile::tempfile_in(directory).map_err(|error| error.to_string())?;
-    // What it really holds is counted, not what it says.
+    // Count the actual bytes instead of trusting the declared size.
     let copied = io::copy(&mut entry.by_ref().take(size.saturating_add(1)), &mut content);
     let copied = copied.map_err(|error| damaged(&error))?;
     if copied != size {
-        return Err(damaged(&"it holds more or less than it says"));
+        return Err(damaged(&"its size differs from the declared size"));
     }
     content.flush().map_err(|error| error.to_string())?;
     Ok(content)
 }
 
-/// A directory for what is unpacked of `path`, and how many bytes it may take.
+/// Returns a directory for unpacking `path`, and the number of bytes available there.
 fn room_beside(path: &Path) -> (std::path::PathBuf, u64) {
     let beside = parent(path);
     let writable = rustix::fs::access(beside, rustix::fs::Access::WRITE_OK).is_ok();

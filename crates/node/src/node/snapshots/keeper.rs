@@ -1,8 +1,8 @@
-//! The snapshots of a running server: taken, listed, removed, let go by the retention.
+//! Manages the snapshots of a running server: saving, listing, deleting and pruning.
 //!
-//! One is taken at a time, and while it is, the store goes on being written: it is the state of one
-//! moment, read a little at a time. A file gets its name when it is durable and was read back; what
-//! fails later, in S3, never harms it.
+//! One snapshot is taken at a time, and writes to the store continue meanwhile: a point-in-time
+//! state is read incrementally. A file gets its final name only after it is durable and has been
+//! read back, and a later S3 failure never affects it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,64 +28,65 @@ use crate::store::fs::{create_private_dir, parent, remove_file, sync_dir};
 use crate::store::state::State;
 use crate::store::types::ClusterId;
 
-/// Why a snapshot was not taken, or not removed.
+/// An error from taking or deleting a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepError {
-    /// The request cannot be meant.
+    /// The request is invalid.
     #[error("{0}")]
     Request(String),
-    /// Another one is under way.
+    /// Another snapshot is in progress.
     #[error("snapshot save already in progress")]
     Busy,
-    /// The member does not vote yet.
+    /// The member is still a learner.
     #[error("unable to take snapshot: not supported for learner")]
     Learner,
-    /// The disk has no room.
+    /// The disk lacks space.
     #[error(
-        "no room for a snapshot in {dir}: {free} bytes are free, up to {wanted} are needed, so that the \
-         store itself keeps room; free space there or set etcd-snapshot-dir"
+        "no room for a snapshot in {dir}: {free} bytes are free, up to {wanted} are \
+             needed, including headroom for the store; free space there or set \
+             etcd-snapshot-dir"
     )]
     NoRoom {
-        /// Where.
+        /// The snapshot directory.
         dir: String,
         /// Free bytes.
         free: u64,
-        /// Wanted bytes.
+        /// Required bytes.
         wanted: u64,
     },
     /// Reading or writing failed.
     #[error("{0}")]
     Disk(#[from] io::Error),
-    /// It was written and reads back wrong.
-    #[error("the snapshot that was just written is not right: {0}")]
+    /// The snapshot failed verification after it was written.
+    #[error("the snapshot that was just written is invalid: {0}")]
     Wrong(String),
 }
 
-/// What to take, list or remove; what is not said is as the server is configured.
+/// The options of a snapshot operation. Unset fields default to the server's configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Wish {
-    /// What the name begins with.
+    /// The base name.
     pub base: Option<String>,
-    /// Where.
+    /// The snapshot directory.
     pub dir: Option<PathBuf>,
-    /// In a zip archive.
+    /// Whether to compress the snapshot as a zip archive.
     pub compress: Option<bool>,
-    /// With these settings of S3; `Some(None)` leaves S3 out.
+    /// The S3 settings; `Some(None)` skips S3.
     pub s3: Option<Option<S3Config>>,
 }
 
-/// What was done.
+/// The result of a snapshot operation.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Snapshots that are new.
+    /// The new snapshots.
     pub created: Vec<SnapshotView>,
-    /// Names of those that are gone.
+    /// The names of the deleted snapshots.
     pub deleted: Vec<String>,
-    /// What did not work beside it.
+    /// Non-fatal problems.
     pub problems: Vec<String>,
 }
 
-/// Keeps the snapshots of a server.
+/// The snapshot manager of a server.
 pub struct Keeper {
     pub(super) node: String,
     cluster: ClusterId,
@@ -96,13 +97,13 @@ pub struct Keeper {
     started_unix_s: u64,
     busy: Mutex<()>,
     pub(super) standing: Lock<SnapshotStanding>,
-    /// Names of those that S3 should have and has not.
+    /// The names of the snapshots that still have to be uploaded to S3.
     pub(super) owed: Lock<BTreeSet<String>>,
     failures: std::sync::atomic::AtomicU64,
 }
 
 impl Keeper {
-    /// A keeper for the server `node`; looks for the newest snapshot there is.
+    /// Creates the manager for the server `node`, and finds its newest existing snapshot.
     pub fn new(
         node: &str,
         cluster: ClusterId,
@@ -137,12 +138,12 @@ impl Keeper {
         keeper
     }
 
-    /// Its settings.
+    /// Returns the snapshot settings.
     pub fn config(&self) -> &SnapshotConfig {
         &self.config
     }
 
-    /// How the snapshots stand now.
+    /// Returns the current snapshot status.
     pub fn standing(&self) -> SnapshotStanding {
         let mut standing = self.standing.lock().clone();
         if let Some(schedule) = &self.config.schedule {
@@ -155,15 +156,15 @@ impl Keeper {
         standing
     }
 
-    /// How many tries failed since the start.
+    /// Returns the number of failed attempts since startup.
     pub fn failures(&self) -> u64 {
         self.failures.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Takes one, and copies it to S3.
+    /// Takes a snapshot and uploads it to S3.
     ///
     /// # Errors
-    /// There is no new snapshot. That S3 failed is among the outcome's problems.
+    /// Fails if no snapshot was taken. An S3 failure is reported in the outcome's problems instead.
     pub async fn save(&self, wish: &Wish, status: &RaftStatus) -> Result<Outcome, KeepError> {
         let base = wish.base.as_deref().unwrap_or("on-demand");
         let saved = self.take(base, wish, status).await;
@@ -211,11 +212,11 @@ impl Keeper {
         Ok(view)
     }
 
-    /// The directory that a wish means. One of the caller's own must be there already, as in K3s.
+    /// Returns the directory for a request. As in K3s, a custom directory must already exist.
     fn directory(&self, wish: &Wish) -> Result<PathBuf, KeepError> {
         match wish.dir.as_ref().filter(|dir| **dir != self.dir) {
             Some(dir) if !dir.is_absolute() || !dir.is_dir() => {
-                let why = format!("{} is not a directory (write its whole path)", dir.display());
+                let why = format!("{} is not a directory (give an absolute path)", dir.display());
                 Err(KeepError::Request(why))
             }
             Some(dir) => Ok(dir.clone()),
@@ -231,7 +232,7 @@ impl Keeper {
         config.map(|config| Bucket::open(&config))
     }
 
-    /// What is on this server's disk, and in S3; with what could not be listed.
+    /// Lists the snapshots on this server's disk and in S3, along with any listing errors.
     pub async fn list(&self, wish: &Wish) -> Result<(Vec<SnapshotView>, Vec<String>), KeepError> {
         let dir = wish.dir.clone().unwrap_or_else(|| self.dir.clone());
         let mut views = self.local(&dir)?;
@@ -247,7 +248,7 @@ impl Keeper {
         Ok((views, problems))
     }
 
-    /// The files of a directory; one that is not there holds none.
+    /// Lists the snapshots in a directory. A missing directory is treated as empty.
     pub(super) fn local(&self, dir: &Path) -> io::Result<Vec<SnapshotView>> {
         let entries = match std::fs::read_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -270,7 +271,7 @@ impl Keeper {
         Ok(views)
     }
 
-    /// Removes snapshots here and in S3. Names that are nowhere are in the problems.
+    /// Deletes snapshots locally and in S3. Names that are not found are reported as problems.
     pub async fn delete(&self, names: &[String], wish: &Wish) -> Result<Outcome, KeepError> {
         if names.is_empty() {
             return Err(KeepError::Request("no snapshots given for removal".to_owned()));
@@ -323,8 +324,8 @@ impl Keeper {
         sync_dir(parent(path))
     }
 
-    /// Removes those of this server under a base that the retention lets go, here and in S3, each
-    /// place by its own. `keep` is for both when it is said.
+    /// Deletes this server's snapshots with a base name that exceed the retention, separately on
+    /// disk and in S3. If given, `keep` applies to both.
     pub async fn prune(&self, keep: Option<usize>, wish: &Wish) -> Result<Outcome, KeepError> {
         let base = wish.base.as_deref().unwrap_or(&self.config.name);
         let (known, mut problems) = self.list(wish).await?;
@@ -350,14 +351,14 @@ impl Keeper {
         Ok(Outcome { problems, ..outcome })
     }
 
-    /// What the schedule does: takes one, copies to S3 what did not get there before, lets go.
+    /// Performs a scheduled run: takes a snapshot, retries earlier failed uploads, and prunes.
     pub async fn tick(&self, status: &RaftStatus) -> Result<(), KeepError> {
         let wish = Wish { base: Some(self.config.name.clone()), ..Wish::default() };
         let saved = self.save(&wish, status).await?;
         if saved.problems.is_empty() {
             self.catch_up().await;
         }
-        // What is not safe in S3 is not let go here for its sake: each place has its own retention.
+        // Each location has its own retention, so local pruning does not depend on S3.
         let pruned = self.prune(None, &wish).await?;
         for problem in &pruned.problems {
             tracing::warn!("snapshot retention: {problem}");

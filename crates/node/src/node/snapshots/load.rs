@@ -1,5 +1,5 @@
-//! A state from a snapshot file of any kind: this program's own, etcd's and K3s's, and zip archives of
-//! them.
+//! Loads a state from any kind of snapshot file: from k3sup-rs, etcd or K3s, optionally in a zip
+//! archive.
 
 use std::path::Path;
 
@@ -8,11 +8,11 @@ use super::inspect::content;
 use crate::error::{ExitCode, Failure, chain};
 use crate::raft::reset::{self, Loaded, Source};
 
-/// Reads the state that `path` is a snapshot of; all of it is verified. `check` is about files of
-/// etcd's: this program's own carry their sums inside. Blocks on the disk.
+/// Reads and fully verifies the state in the snapshot `path`. `check` applies only to etcd files;
+/// k3sup-rs snapshots have internal checksums. Blocks on disk I/O.
 ///
 /// # Errors
-/// It is none, damaged, or cannot be read.
+/// Fails if the file is not a snapshot, is corrupt, or cannot be read.
 pub(crate) fn load(path: &Path, check: HashCheck) -> Result<Loaded, Failure> {
     let file = content(path).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
     if database::looks_like_one(&file) {

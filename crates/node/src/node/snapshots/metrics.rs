@@ -1,4 +1,5 @@
-//! How the snapshots stand, for `/metrics`. K3s has no such numbers for the newest good one.
+//! Snapshot status metrics for `/metrics`. K3s has no equivalent metrics for the newest valid
+//! snapshot.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use prometheus::{IntGauge, Opts};
 
 use super::keeper::Keeper;
 
-/// Reads a keeper whenever it is asked.
+/// A collector that reads the snapshot manager on each scrape.
 pub(crate) struct SnapshotMetrics {
     keeper: Arc<Keeper>,
     last: IntGauge,
@@ -19,10 +20,10 @@ pub(crate) struct SnapshotMetrics {
 }
 
 impl SnapshotMetrics {
-    /// The numbers of `keeper`.
+    /// Creates the metrics for `keeper`.
     ///
     /// # Errors
-    /// None that a correct program meets: the names are fixed.
+    /// Never fails in practice, because the metric names are fixed.
     pub(crate) fn new(keeper: Arc<Keeper>) -> prometheus::Result<Self> {
         let gauge = |name: &str, help: &str| IntGauge::with_opts(Opts::new(name, help));
         Ok(Self {

@@ -1,8 +1,9 @@
-//! Snapshots of a server: taken, looked at, kept and let go.
+//! A server's snapshots: saving, inspection, retention and deletion.
 //!
-//! [`inspect`] looks at files, also at those of another distribution, and needs no running node.
-//! [`keeper`] takes them and lets them go, [`mod@s3`] holds copies, `copies` sees that they get there, `schedule` says
-//! when, [`api`] is how the supervisor offers it.
+//! [`inspect`] examines files, including those of another distribution, without a running node.
+//! [`keeper`] takes and prunes snapshots, [`mod@s3`] stores copies, `copies` uploads them,
+//! `schedule` triggers scheduled snapshots, and [`api`] exposes the operations through the
+//! supervisor.
 
 pub mod api;
 pub mod bundle;
@@ -22,10 +23,11 @@ use std::path::Path;
 
 use crate::cluster::snapshots::SnapshotView;
 
-/// Longest note about a snapshot, in bytes.
+/// The maximum size of a snapshot's metadata file, in bytes.
 const NOTE_BYTES_MAX: u64 = 64 * 1024;
 
-/// What was noted of a snapshot in the file `note`; `None` when there is no note that can be read.
+/// Reads the recorded metadata of a snapshot from the file `note`. Returns `None` if it is missing
+/// or unreadable.
 pub fn noted(note: &Path) -> Option<SnapshotView> {
     let mut text = Vec::new();
     std::fs::File::open(note).ok()?.take(NOTE_BYTES_MAX).read_to_end(&mut text).ok()?;

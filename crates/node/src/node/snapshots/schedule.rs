@@ -1,4 +1,4 @@
-//! Snapshots at their times: K3s's cron in local time, with a jitter, and never two at once.
+//! Takes scheduled snapshots: K3s's cron in local time, with jitter, and never two at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,41 +10,42 @@ use crate::cluster::snapshots::schedule::Schedule;
 use crate::node::records::unix_now;
 use crate::raft::api::Consensus;
 
-/// Servers with the same schedule begin up to so many milliseconds apart, as in K3s.
+/// The maximum jitter between servers with the same schedule, in milliseconds, as in K3s.
 const JITTER_MS: u64 = 5000;
 
-/// The clock may be set: it is looked at so often.
+/// The interval at which the clock is checked, because it may be adjusted.
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What did not get to S3 is sent again so many seconds later.
+/// The delay before a failed S3 upload is retried, in seconds.
 const AGAIN_SECONDS: u64 = 600;
 
-/// A snapshot may take so long, in seconds, before it is overdue.
+/// The time that a snapshot may take before it counts as overdue, in seconds.
 const GRACE_SECONDS: u64 = 600;
 
 fn local(unix_s: u64) -> Option<DateTime<Local>> {
     DateTime::from_timestamp(i64::try_from(unix_s).ok()?, 0).map(|time| time.with_timezone(&Local))
 }
 
-/// When the next one is due after `now`; seconds since 1970.
+/// Returns the next scheduled time after `now_unix_s`, in seconds since the Unix epoch.
 pub(crate) fn next(schedule: &Schedule, now_unix_s: u64) -> Option<u64> {
     u64::try_from(schedule.next(&local(now_unix_s)?)?.timestamp()).ok()
 }
 
-/// Whether one should have been taken between `since` and now, less the time that it may take.
+/// Returns whether a snapshot was due after `since_unix_s` and its grace period has passed.
 pub(crate) fn is_overdue(schedule: &Schedule, since_unix_s: u64, now_unix_s: u64) -> bool {
     next(schedule, since_unix_s).is_some_and(|due| due + GRACE_SECONDS < now_unix_s)
 }
 
-/// Takes snapshots as long as it is polled; not at all without a schedule.
+/// Takes scheduled snapshots until the future is dropped. Returns immediately if there is no
+/// schedule.
 pub(crate) async fn keep(keeper: Arc<Keeper>, consensus: Arc<dyn Consensus>) {
     let Some(schedule) = keeper.config().schedule.clone() else { return };
-    // What a server did not send before it ended.
+    // Upload any snapshots that the server did not upload before it stopped.
     keeper.catch_up().await;
     let mut again = unix_now() + AGAIN_SECONDS;
     loop {
         let Some(due) = next(&schedule, unix_now()) else {
-            tracing::warn!("the snapshot schedule {schedule} has no time left");
+            tracing::warn!("the snapshot schedule {schedule} has no future occurrence");
             return;
         };
         while unix_now() < due {

@@ -1,4 +1,5 @@
-//! Takes one snapshot: a file that gets its name when it is durable and was read back.
+//! Takes one snapshot. The file gets its final name only after it is durable and has been read
+//! back.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,10 +16,11 @@ use crate::store::fs::{create_private_dir, sync_dir, write_atomic};
 use crate::store::state::State;
 use crate::store::types::ClusterId;
 
-/// So much of the disk stays free beside a snapshot: the log of this very server is often on it.
+/// The disk space to leave free after a snapshot, because the server's Raft log is often on the
+/// same disk.
 const FREE_BYTES_KEPT: u64 = 256 * 1024 * 1024;
 
-/// One snapshot to take, on a thread that may block.
+/// The parameters of one snapshot, which is taken on a blocking thread.
 pub(super) struct Job {
     pub(super) dir: PathBuf,
     pub(super) metadata: PathBuf,
@@ -50,7 +52,7 @@ impl Job {
         Ok(view)
     }
 
-    /// The first name from this second on that nothing has.
+    /// Returns the first unused name, counting up from the current second.
     fn free_name(&self) -> PathBuf {
         let mut unix_s = unix_now();
         loop {
@@ -73,9 +75,10 @@ impl Job {
         Err(KeepError::NoRoom { dir: self.dir.display().to_string(), free, wanted })
     }
 
-    /// The snapshot alone in an archive, which gets its name when it was read back.
+    /// Writes the snapshot as the only file of a zip archive, which is renamed into place after
+    /// verification.
     fn write_zip(&self, path: &Path) -> Result<(), KeepError> {
-        // Goes away however this ends.
+        // The directory is removed on every exit path.
         let work = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&self.dir)?;
         let name = path.file_stem().unwrap_or_default();
         let plain = work.path().join(name);

@@ -1,4 +1,4 @@
-//! Tests of looking at files: good ones, and those that must be refused.
+//! Tests for inspecting valid and invalid snapshot files, and for the snapshot manager.
 
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,7 +22,7 @@ use crate::secret::Secret;
 use crate::store::state::State;
 use crate::store::types::{Command, Put};
 
-/// A state with `keys` keys and the settings of a cluster whose secret is `secret`.
+/// Returns a state with `keys` keys and the settings of a cluster whose secret is `secret`.
 fn state(keys: u32, secret: &str) -> Arc<State> {
     let state = Arc::new(State::new());
     let settings = Settings {
@@ -58,7 +58,7 @@ fn zip(path: &Path, entries: &[(&str, &[u8])]) {
     writer.finish().unwrap();
 }
 
-/// Why the file is refused.
+/// Returns the reason that the file is rejected.
 #[track_caller]
 fn problem(path: &Path) -> String {
     let view = inspect(path).unwrap();
@@ -119,7 +119,7 @@ fn a_file_that_is_none_is_refused_by_what_it_is() {
     assert!(problem(&path).contains("neither meta page is right"));
     etcd.extend_from_slice(&Sha256::digest(&etcd));
     std::fs::write(&path, &etcd).unwrap();
-    // A hash that is right makes no database of it.
+    // A correct hash does not make the file a valid database.
     assert_eq!(inspect(&path).unwrap().format, SnapshotFormat::Etcd);
     assert!(problem(&path).contains("neither meta page is right"));
     etcd[5000] = 1;
@@ -159,7 +159,7 @@ fn an_archive_that_is_not_one_snapshot_is_refused() {
     assert!(problem(&path).contains("holds 2 files instead of one"));
     zip(&path, &[("a", b"x")]);
     assert!(problem(&path).contains("too short"));
-    // Says that it holds an exabyte.
+    // Declare a huge uncompressed size.
     let mut content = std::fs::read(&path).unwrap();
     let directory = content.windows(4).rposition(|four| four == b"PK\x01\x02").unwrap();
     content[directory + 24..directory + 28].copy_from_slice(&0xFFFF_FFF0_u32.to_le_bytes());
@@ -189,7 +189,7 @@ fn a_pipe_or_a_link_in_its_place_holds_nobody_up() {
     inspect(&pipe).unwrap_err();
 }
 
-/// A keeper over a state with a few keys, in a directory of its own.
+/// Returns a snapshot manager for a state with a few keys, with its files under `home`.
 fn keeper(home: &Path, config: SnapshotConfig) -> Keeper {
     Keeper::new("s1", 0xC1, state(20, "x"), &DataDir::new(home), config)
 }
@@ -225,7 +225,7 @@ async fn what_is_saved_is_private_verified_and_listed() {
     assert!(listed.iter().all(|view| view.verified_unix_s.is_some() && view.revision == 21));
     let left = std::fs::read_dir(home.path().join("server/db/snapshots")).unwrap().count();
     assert_eq!(left, 2, "no part of a file is left");
-    // A server that is started again knows the newest one.
+    // A restarted server finds the newest snapshot.
     let again = self::keeper(home.path(), SnapshotConfig::default());
     assert!(again.standing().last.is_some());
     assert!(!again.standing().overdue);

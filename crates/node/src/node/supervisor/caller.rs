@@ -1,4 +1,4 @@
-//! Who calls, and what that caller may do.
+//! Authentication and authorization of supervisor requests.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,33 +18,33 @@ use crate::pki::token::{AGENT_USER, SERVER_USER};
 use crate::pki::tree::{ADMIN_GROUP, NODE_GROUP, NODE_PREFIX, SERVER_GROUP};
 use crate::secret::Secret;
 
-/// Where a request came from.
+/// The origin of a request.
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
-    /// The address.
+    /// The source address.
     pub(super) source: IpAddr,
     /// The client certificate, verified by TLS.
     pub(super) certificate: Option<Arc<Facts>>,
-    /// Asks that the connection be left open.
+    /// The handle for keeping the connection open.
     pub(super) patience: Patience,
 }
 
-/// Requests under way for which their connection stays open longer than usual.
+/// Counts the in-flight requests that keep their connection open past its normal timeout.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patience(Arc<AtomicUsize>);
 
-/// One of them.
+/// A guard for one such request.
 #[derive(Debug)]
 pub(super) struct Taken(Arc<AtomicUsize>);
 
 impl Patience {
-    /// Another one, until what this gives is dropped.
+    /// Registers a long request until the returned guard is dropped.
     pub(super) fn take(&self) -> Taken {
         self.0.fetch_add(1, Ordering::Relaxed);
         Taken(Arc::clone(&self.0))
     }
 
-    /// Whether there is one.
+    /// Returns whether a long request is in flight.
     pub(super) fn is_taken(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
@@ -56,16 +56,16 @@ impl Drop for Taken {
     }
 }
 
-/// Who calls.
+/// The authenticated identity of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// Nobody in particular.
+    /// No credentials were presented.
     Anonymous,
     /// The administrator's certificate.
     Admin,
     /// Another server's certificate.
     Server,
-    /// An agent's certificate, of this node.
+    /// The certificate of the agent with this node name.
     Node(String),
     /// The token that admits servers and agents.
     ServerToken,
@@ -74,18 +74,19 @@ pub(super) enum Caller {
 }
 
 impl Caller {
-    /// May change members and nodes.
+    /// Returns whether the caller may change members and nodes.
     pub(super) fn administers(&self) -> bool {
         matches!(self, Self::Admin | Self::ServerToken)
     }
 
-    /// May read how the cluster stands.
+    /// Returns whether the caller may read the cluster status.
     pub(super) fn reads(&self) -> bool {
         !matches!(self, Self::Anonymous | Self::AgentToken)
     }
 }
 
-/// Finds out who calls. A wrong secret is an error, and its answer late; none is anonymous.
+/// Authenticates the caller. A wrong secret yields a delayed error; a request without credentials
+/// is anonymous.
 pub(super) async fn identify(
     context: &Arc<Context>,
     origin: &Origin,
@@ -102,7 +103,7 @@ pub(super) async fn identify(
         let message = "the cluster has not written its settings yet";
         return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
-    // Hashing takes milliseconds: not on a thread that others wait for.
+    // Hashing takes milliseconds, so keep it off the async worker threads.
     let found = tokio::task::spawn_blocking(move || {
         let is_server = secrets::matches(&settings.server_secret, &password);
         let agent = settings.agent_secret.as_ref();

@@ -1,7 +1,7 @@
-//! A server asks to become a member.
+//! Handles a server's request to become a member.
 //!
-//! The number of the new member was chosen by chance by the one that joins, which writes it down
-//! first: a join that died half-way is asked again with the same number and changes nothing twice.
+//! The joining server chooses a random member ID and saves it first. An interrupted join is
+//! therefore retried with the same ID and is idempotent.
 
 use http::StatusCode;
 
@@ -16,7 +16,7 @@ use super::routes::Refusal;
 use crate::raft::api::ConsensusError;
 use crate::store::types::MemberRecord;
 
-/// K3s's text for a node name that another member has.
+/// K3s's message for a node name that another member already has.
 const DUPLICATE: &str = "etcd cluster join failed: duplicate node name found, please use a unique \
     name for this node";
 
@@ -25,17 +25,17 @@ pub(super) async fn admit(context: &Context, request: JoinRequest) -> Result<Joi
     check_about(request.protocol, &request.about)?;
     let expected = member_name(&request.about.name, request.member_id);
     if request.member_id == 0 || request.member_name != expected {
-        let message = format!("a member of this number must be named {expected}");
+        let message = format!("a member with this ID must be named {expected}");
         return Err(Refusal::new(StatusCode::BAD_REQUEST, message));
     }
     check_critical(context, &request).await?;
     // The checks below must see what was committed before.
     context.consensus.read_barrier().await.map_err(unwritten)?;
-    // What a joining server is given must be what it needs in the end.
+    // Refuse during a CA rollover: the CAs given to a joining server must be the final ones.
     let standing = rotation::standing(context)?;
     if standing.next.is_some() || standing.previous.is_some() {
         let message =
-            "a CA roll-over is under way; it is ended by `k3sup-rs certificate rotate-ca`";
+            "a CA roll-over is under way; finish it with `k3sup-rs certificate rotate-ca`";
         return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }
     let name = request.about.name.clone();
@@ -94,8 +94,8 @@ async fn check_critical(context: &Context, request: &JoinRequest) -> Result<(), 
     Err(Refusal::new(StatusCode::CONFLICT, wrong.join("\n")))
 }
 
-/// Refuses a node name that another member, or an agent, has. A server whose member was removed may
-/// come back under its name.
+/// Refuses a node name that belongs to another member or to an agent. A server whose member was
+/// removed may rejoin under its name.
 fn check_name(
     context: &Context,
     request: &JoinRequest,
@@ -135,7 +135,7 @@ async fn add(context: &Context, request: &JoinRequest) -> Result<(), Refusal> {
     };
     if let Some(known) = context.state.member(member.id) {
         let same = known.peer_urls == member.peer_urls;
-        let other = "the member number is taken under another address";
+        let other = "the member ID is already in use with another address";
         return if same { Ok(()) } else { Err(Refusal::new(StatusCode::GONE, other)) };
     }
     let id = format!("{:x}", member.id);
@@ -146,7 +146,7 @@ async fn add(context: &Context, request: &JoinRequest) -> Result<(), Refusal> {
     );
     match context.consensus.member_add(member, true).await {
         Ok(()) => Ok(()),
-        // Numbers are never used again: this one was a member once.
+        // IDs are never reused, and this one belonged to a removed member.
         Err(ConsensusError::MemberExists) => {
             Err(Refusal::new(StatusCode::GONE, format!("member {id} was removed")))
         }

@@ -1,9 +1,9 @@
-//! The supervisor: HTTPS on 6443 for joining, registering, heartbeats and status.
+//! The supervisor: HTTPS on port 6443 for joining, registration, heartbeats and status.
 //!
-//! A caller is known by a client certificate of the client CA, or by a token in basic
-//! authentication. Bodies, handshakes, requests and connections are bounded; a wrong secret is
-//! answered late. The serving certificate's names come from the configuration alone: no handshake
-//! adds one.
+//! A caller authenticates with a certificate from the client CA, or with a token in basic
+//! authentication. Bodies, handshakes, requests and connections are all bounded, and the response
+//! to a wrong secret is delayed. The serving certificate's names come only from the configuration;
+//! a handshake never adds one.
 
 mod caller;
 mod join;
@@ -33,16 +33,16 @@ use super::context::{Context, canonical};
 use crate::pki::inspect::Facts;
 use caller::{Origin, Patience};
 
-/// How long a caller may take for its TLS handshake, and for the head of a request.
+/// The timeout for a TLS handshake, and for a request's headers.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection may live: nothing here streams, and idle ones end.
+/// The maximum lifetime of a connection. No endpoint streams, so this also closes idle connections.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Connections at once; further ones wait in the kernel's queue.
+/// The maximum number of concurrent connections. Further ones wait in the kernel's accept queue.
 const CONNECTIONS_MAX: usize = 512;
 
-/// How long requests under way may take when the server stops.
+/// The grace period for in-flight requests at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Serves on all listeners until `stop`.
@@ -64,7 +64,7 @@ pub async fn serve(
     }
     stop.cancelled().await;
     tracker.close();
-    // Who does not end in time is cut off with the process.
+    // Requests that do not finish in time are cut off when the process exits.
     let _ = timeout(STOP_GRACE, tracker.wait()).await;
 }
 
@@ -135,7 +135,7 @@ impl Door {
                 }
                 () = end.as_mut() => {
                     if !patience.is_taken() {
-                        return Err("it was open for too long".to_owned());
+                        return Err("the connection exceeded its maximum lifetime".to_owned());
                     }
                     end.as_mut().reset(tokio::time::Instant::now() + CONNECTION_TIMEOUT);
                 }

@@ -1,4 +1,4 @@
-//! Agents register and say that they are there; members and nodes are removed.
+//! Handles agent registration and heartbeats, and the removal of members and nodes.
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -17,33 +17,34 @@ use crate::pki::{Leaf, Purpose};
 use crate::raft::api::ConsensusError;
 use crate::secret::Secret;
 
-/// Most labels and taints of a node, each.
+/// The maximum number of labels, and separately of taints, per node.
 const LABELS_MAX: usize = 256;
 
-/// K3s's text for a node name whose owner is another host.
+/// K3s's message for a node name that belongs to another host.
 const PASSWORD_REJECTED: &str = "Node password rejected, duplicate hostname or contents of \
     '<data-dir>/node-password' may not match server node-passwd entry, try another --node-name, or \
     delete the node first";
 
-/// Removes this member.
+/// A request to remove a member.
 #[derive(Debug, Deserialize)]
 pub(super) struct MemberRemove {
     member_id: String,
 }
 
-/// Deletes this node's record.
+/// A request to delete a node's record.
 #[derive(Debug, Deserialize)]
 pub(super) struct NodeDelete {
     name: String,
 }
 
-/// Refuses what is not of a size and version that can be kept.
+/// Validates the protocol version and the size of a node's information.
 pub(super) fn check_about(protocol: u32, about: &About) -> Result<(), Refusal> {
     let bad = |message: String| Refusal::new(StatusCode::BAD_REQUEST, message);
     if protocol != PROTOCOL {
         let other = &about.version;
         return Err(bad(format!(
-            "this server speaks protocol {PROTOCOL} and {other} speaks {protocol}: use one version"
+            "this server uses protocol {PROTOCOL}, but {other} uses {protocol}: run the \
+                 same version on both"
         )));
     }
     let long = [&about.name, &about.version, &about.internal_ip, &about.os_image, &about.kernel]
@@ -57,7 +58,8 @@ pub(super) fn check_about(protocol: u32, about: &About) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The record of a node as it says it is now; who registered before keeps its date.
+/// Builds a node's record from its current information. A node that registered before keeps its
+/// creation time.
 pub(super) async fn record(
     about: About,
     password: Secret,
@@ -81,7 +83,7 @@ pub(super) async fn record(
     })
 }
 
-/// Whether the password is the one this name was registered with.
+/// Returns whether `password` is the one that this name was registered with.
 pub(super) async fn owns(node: &NodeRecord, password: &Secret) -> bool {
     matches(node.password.clone(), password.clone()).await
 }
@@ -111,7 +113,7 @@ pub(super) async fn register(
         _ => false,
     };
     if !allowed {
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "not with these credentials"));
+        return Err(Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request"));
     }
     let leaf = Leaf {
         common_name: format!("{NODE_PREFIX}{name}"),
@@ -137,8 +139,8 @@ pub(super) async fn register(
         context.records.put_node(&name, &node, seen.as_ref()).await.map_err(unwritten)?;
     }
     context.heard_of(&name);
-    // The first heartbeat is written at once: a registered agent is a ready node. A server that was
-    // restarted a moment ago has not forgotten whom it heard of before.
+    // Write the first heartbeat immediately, so that a registered agent is ready. Merge the
+    // recorded heartbeats first, in case this server has just restarted.
     context.remember();
     let pulse = context.take_pulse();
     context.records.put_heartbeats(&context.node_name, &pulse).await.map_err(unwritten)?;
@@ -146,17 +148,17 @@ pub(super) async fn register(
     Ok(RegisterAnswer { certificate, ca, servers: servers(context) })
 }
 
-/// Notes that an agent is there and tells it which servers there are.
+/// Records an agent's heartbeat and returns the current servers.
 pub(super) fn heartbeat(context: &Context, caller: &Caller) -> Result<Servers, Refusal> {
     let Caller::Node(name) = caller else {
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "not with these credentials"));
+        return Err(Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request"));
     };
     match context.records.node(name) {
         Some(node) if !node.is_server() => {
             context.heard_of(name);
             Ok(servers(context))
         }
-        // It was deleted: it must register again, with a token.
+        // The node was deleted and must register again with a token.
         _ => Err(Refusal::new(StatusCode::GONE, "this node is not registered")),
     }
 }
@@ -167,7 +169,7 @@ fn servers(context: &Context) -> Servers {
     Servers { supervisors: context.records.supervisors(), trust }
 }
 
-/// Removes a member, and the record of its node. One that is not there is fine.
+/// Removes a member and its node's record. A missing member is not an error.
 pub(super) async fn remove_member(context: &Context, request: MemberRemove) -> Result<(), Refusal> {
     let id = u64::from_str_radix(&request.member_id, 16)
         .map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "member_id must be a number in hex"))?;
@@ -185,7 +187,7 @@ pub(super) async fn remove_member(context: &Context, request: MemberRemove) -> R
     Ok(())
 }
 
-/// Lets another voter lead, if this member does.
+/// Transfers leadership to another voter if this member is the leader.
 pub(super) async fn hand_over(context: &Context) -> Result<(), Refusal> {
     match context.consensus.transfer_leader(None).await {
         Ok(()) | Err(ConsensusError::NotLeader) => Ok(()),
@@ -193,8 +195,8 @@ pub(super) async fn hand_over(context: &Context) -> Result<(), Refusal> {
     }
 }
 
-/// Deletes a node's record, and with it the claim on its name. A server's member must be removed
-/// first: a member without a node would not be seen.
+/// Deletes a node's record, which releases its name. A server's member must be removed first,
+/// because a member without a node would be invisible.
 pub(super) async fn delete_node(context: &Context, request: NodeDelete) -> Result<(), Refusal> {
     if let Some(node) = context.records.node(&request.name)
         && let Ok(id) = u64::from_str_radix(&node.member_id, 16)
@@ -210,8 +212,8 @@ pub(super) async fn delete_node(context: &Context, request: NodeDelete) -> Resul
 }
 
 async fn delete(context: &Context, name: &str) -> Result<(), Refusal> {
-    // An agent that only the deleted server heard of is as alive as before: what that server heard is
-    // taken over before it is deleted.
+    // Merge the deleted server's heartbeats before removing them, so that agents known only to it
+    // stay ready.
     context.remember();
     context.forget(name);
     let pulse = context.take_pulse();
@@ -220,7 +222,7 @@ async fn delete(context: &Context, name: &str) -> Result<(), Refusal> {
     context.records.delete_heartbeats(name).await.map_err(unwritten)
 }
 
-/// A write that consensus did not make: worth another try.
+/// Converts a failed proposal into a retryable error.
 pub(super) fn unwritten(error: impl std::fmt::Display) -> Refusal {
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("etcdserver: {error}"))
 }

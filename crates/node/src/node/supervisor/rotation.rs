@@ -1,10 +1,10 @@
-//! Certificates, the token and the CAs are replaced while the server runs.
+//! Rotates certificates, the token and the CAs while the server runs.
 //!
-//! A CA roll-over has three stages, and each server takes each of them when it is asked to, one after
-//! another: it believes the new CAs beside the old ones (`trust`), it signs and shows certificates
-//! of the new ones (`sign`), it believes the old ones no longer (`drop`). No server takes a stage
-//! before all others have taken the one before, so at every moment each believes every other. A
-//! stage that was taken is taken again without a change, so who leads may die and begin anew.
+//! A CA rollover has three stages, which each server performs in turn on request: trust the new CAs
+//! in addition to the old ones (`trust`), sign with the new CAs and present their certificates
+//! (`sign`), and stop trusting the old ones (`drop`). No server performs a stage until all others
+//! have completed the previous one, so all servers trust each other at all times. The stages are
+//! idempotent, so an interrupted rollover can be restarted.
 
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -19,10 +19,10 @@ use crate::error::chain;
 use crate::pki::Token;
 use crate::pki::tree::Authorities;
 
-/// A new token.
+/// A request to rotate the token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in super::super) struct TokenRotate {
-    /// The token: its secret, or the full form for this cluster.
+    /// The new token: either its secret, or the full form for this cluster.
     pub(in super::super) new_token: Sent,
 }
 
@@ -30,32 +30,32 @@ pub(in super::super) struct TokenRotate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// Believe the new CAs beside the old ones.
+    /// Trust the new CAs in addition to the old ones.
     Trust,
-    /// Sign with the new ones.
+    /// Sign with the new CAs.
     Sign,
-    /// Believe the old ones no longer.
+    /// Stop trusting the old CAs.
     Drop,
 }
 
-/// Which stage to take.
+/// A request to perform a rollover stage.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(in super::super) struct CaStep {
     /// The stage.
     pub(in super::super) stage: Stage,
 }
 
-/// Makes all certificates of this server anew.
+/// Reissues all certificates of this server.
 pub(super) async fn certificates(context: &Context) -> Result<(), Refusal> {
     let keys = std::sync::Arc::clone(&context.keys);
     blocking(move || keys.rotate()).await
 }
 
-/// Takes a new token for the cluster, and keeps it in this server's file. Again with the same token
-/// it only looks after the file.
+/// Sets a new cluster token and writes it to this server's token file. Repeating the call with the
+/// same token only updates the file.
 pub(super) async fn token(context: &Context, request: TokenRotate) -> Result<(), Refusal> {
     let bad = |error: crate::pki::TokenError| {
-        Refusal::new(StatusCode::BAD_REQUEST, format!("the new token: {error}"))
+        Refusal::new(StatusCode::BAD_REQUEST, format!("the new token is invalid: {error}"))
     };
     let token = Token::parse(request.new_token.0.expose()).map_err(bad)?;
     if token.ca_hash.is_some() {
@@ -89,12 +89,12 @@ pub(super) async fn token(context: &Context, request: TokenRotate) -> Result<(),
     blocking(move || keys.keep_token(&token.password)).await
 }
 
-/// How far a roll-over is here.
+/// Returns this server's rollover status.
 pub(super) fn standing(context: &Context) -> Result<Standing, Refusal> {
     context.keys.standing().map_err(|error| broken(chain(&error)))
 }
 
-/// The CAs that this server has and another may not have yet.
+/// Returns the new CAs, which other servers may not have yet.
 pub(super) fn upcoming(context: &Context) -> Result<SentAuthorities, Refusal> {
     let tree = context.keys.tree();
     let next = tree.next().map_err(|error| broken(chain(&error)))?;
@@ -106,7 +106,7 @@ pub(super) fn upcoming(context: &Context) -> Result<SentAuthorities, Refusal> {
     }
 }
 
-/// Takes a stage.
+/// Performs a rollover stage.
 pub(super) async fn step(context: &Context, stage: Stage) -> Result<Standing, Refusal> {
     let others = others(context).await?;
     let mine = standing(context)?;
@@ -126,11 +126,11 @@ pub(super) async fn step(context: &Context, stage: Stage) -> Result<Standing, Re
     standing(context)
 }
 
-/// What a stage means for a server.
+/// The action that a stage requires of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Todo {
     Nothing,
-    /// Believe new CAs: those of the server `from`, or some to be made.
+    /// Trust new CAs: those of the server `from`, or else newly generated ones.
     Believe {
         from: Option<String>,
     },
@@ -138,10 +138,10 @@ enum Todo {
     Forget,
 }
 
-/// Decides from how far it is here and on all other servers. Pure.
+/// Chooses the action from the rollover status of this and all other servers. Performs no I/O.
 fn todo(stage: Stage, mine: &Standing, others: &[(String, Standing)]) -> Result<Todo, Refusal> {
     let refuse = |message: String| Err(Refusal::new(StatusCode::CONFLICT, message));
-    // It was done here, and others have yet to forget.
+    // The rollover is complete here, but others have not dropped the old CAs yet.
     let done = others.iter().any(|(_, other)| {
         other.previous.is_some() && other.signing == mine.signing && mine.next.is_none()
     });
@@ -160,7 +160,7 @@ fn todo(stage: Stage, mine: &Standing, others: &[(String, Standing)]) -> Result<
                 );
             };
             match others.iter().find(|(_, other)| !other.believes(next)) {
-                Some((server, _)) => refuse(format!("{server} does not believe the new CAs yet")),
+                Some((server, _)) => refuse(format!("{server} does not trust the new CAs yet")),
                 None => Ok(Todo::Sign),
             }
         }
@@ -175,7 +175,7 @@ fn todo(stage: Stage, mine: &Standing, others: &[(String, Standing)]) -> Result<
     }
 }
 
-/// How far it is on all other servers; all must answer.
+/// Fetches the rollover status of all other servers. All of them must respond.
 async fn others(context: &Context) -> Result<Vec<(String, Standing)>, Refusal> {
     let mut found = Vec::new();
     for (name, node) in context.records.nodes() {
@@ -184,7 +184,7 @@ async fn others(context: &Context) -> Result<Vec<(String, Standing)>, Refusal> {
             continue;
         }
         let silent = |why: String| {
-            let message = format!("{name} ({authority}) does not answer: {why}; all servers must");
+            let message = format!("{name} ({authority}) does not answer: {why}; all servers must be reachable");
             Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };
         let asked = context.peers.ask(authority, "GET", "/v1-k3sup/ca", None, b"").await;
@@ -199,7 +199,7 @@ async fn fetch(context: &Context, server: &str) -> Result<Authorities, Refusal> 
     let asked = context.peers.ask(server, "GET", "/v1-k3sup/ca-next", None, b"").await;
     let sent = asked.and_then(|answer| answer.json::<SentAuthorities>());
     let sent = sent.map_err(|error| {
-        let message = format!("{server} does not give the new CAs: {error}");
+        let message = format!("cannot fetch the new CAs from {server}: {error}");
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
     sent.try_into().map_err(|error: crate::pki::PkiError| broken(chain(&error)))
@@ -232,7 +232,8 @@ mod tests {
         Standing { signing: signing.to_owned(), next: text(next), previous: text(previous) }
     }
 
-    /// Three servers take the stages, who leads dies after any number of steps, and begins anew.
+    /// Three servers perform the stages while the coordinator is interrupted after any number of
+    /// steps and restarts.
     #[test]
     fn however_often_it_is_begun_anew_each_believes_every_other() {
         for died_after in 0..9 {
@@ -280,7 +281,7 @@ mod tests {
                 }
             }
             let expected = standing("new1", None, None);
-            // A whole roll-over before it died: the second attempt is one more.
+            // If the first rollover completed, the second attempt is a new rollover.
             let done = died_after >= 9;
             assert!(done || servers.iter().all(|server| *server == expected), "{servers:?}");
         }

@@ -1,4 +1,4 @@
-//! Paths and what answers them.
+//! The supervisor's routes and their handlers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use super::{join, nodes, rotation};
 /// Largest request body, in bytes.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
-/// How long a request may take in all.
+/// The total timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request that is refused.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: StatusCode,
@@ -47,7 +47,7 @@ impl IntoResponse for Refusal {
 type Shared = State<Arc<Context>>;
 type Answer<T> = Result<Json<T>, Refusal>;
 
-/// All paths.
+/// Builds the router with all routes.
 pub(super) fn router(context: Arc<Context>) -> Router {
     let known = Router::new()
         .route("/v1-k3sup/config", get(config))
@@ -66,7 +66,7 @@ pub(super) fn router(context: Arc<Context>) -> Router {
         .route("/v1-k3sup/ca", get(ca_standing).post(ca_step))
         .route("/v1-k3sup/ca-next", get(ca_next))
         .layer(middleware::from_fn_with_state(Arc::clone(&context), authenticate));
-    // A large store takes longer than other requests may: S3's own time-out ends it.
+    // Snapshots of a large store can exceed the request timeout, so only the S3 timeout applies.
     let patient = Router::new()
         .route("/db/snapshot", post(snapshot))
         .layer(middleware::from_fn_with_state(Arc::clone(&context), authenticate))
@@ -86,7 +86,7 @@ pub(super) fn router(context: Arc<Context>) -> Router {
 async fn limit_time(request: Request, next: Next) -> Response {
     match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
         Ok(response) => response,
-        Err(_) => Refusal::new(StatusCode::GATEWAY_TIMEOUT, "it took too long").into_response(),
+        Err(_) => Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out").into_response(),
     }
 }
 
@@ -111,12 +111,12 @@ async fn authenticate(
 }
 
 fn allow(allowed: bool) -> Result<(), Refusal> {
-    let refused = || Refusal::new(StatusCode::FORBIDDEN, "not with these credentials");
+    let refused = || Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request");
     if allowed { Ok(()) } else { Err(refused()) }
 }
 
 fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Refusal> {
-    // The parser's message may quote what it read, and that may be a secret: only where it is said.
+    // The parser's message may quote a secret from the input, so report only the position.
     serde_json::from_slice(bytes).map_err(|error| {
         let place = format!("line {} column {}", error.line(), error.column());
         Refusal::new(StatusCode::BAD_REQUEST, format!("the request cannot be read at {place}"))
@@ -270,7 +270,7 @@ async fn ca_standing(
     rotation::standing(&context).map(Json)
 }
 
-/// CAs with their keys: for servers, which have such keys anyway.
+/// Returns the new CAs with their keys. Restricted to servers, which hold CA keys anyway.
 async fn ca_next(
     State(context): Shared,
     Extension(caller): Extension<Caller>,

@@ -20,10 +20,10 @@ use crate::pki::authority::fresh_key;
 use crate::pki::{KeyPairPem, Token, TokenError, Tree, tls};
 use crate::secret::Secret;
 
-/// Generous: the tests run beside others on small machines.
+/// A generous timeout, because the tests run concurrently on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A supervisor on a port of its own, for as long as the value lives.
+/// A supervisor that listens on its own port until it is dropped.
 struct Running {
     lone: Lone,
     authority: String,
@@ -297,7 +297,7 @@ async fn certificates_of_another_cluster_are_refused() {
     assert!(matches!(asked, Err(HttpError::Tls(_))), "{asked:?}");
 }
 
-/// A server in the middle with a CA of its own, which records all it is sent.
+/// Starts a man-in-the-middle server with its own CA, which records everything it receives.
 async fn in_the_middle() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let directory = tempfile::tempdir().unwrap();
     let lone = lone(directory.path()).await;

@@ -1,4 +1,4 @@
-//! `--cluster-reset`, and what becomes of servers that were away meanwhile.
+//! Tests of `--cluster-reset`, including servers that were offline during the reset.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::error::ExitCode;
 use crate::node::{fence, reset};
 use crate::rpc::disk::Disk;
 
-/// What `etcdctl snapshot save` gets.
+/// Writes a snapshot as `etcdctl snapshot save` receives it.
 async fn snapshot(server: &Server, to: PathBuf) -> String {
     let mut file = server.context().disk.snapshot().await.unwrap();
     let mut bytes = Vec::new();
@@ -26,8 +26,8 @@ impl Site {
         reset::run(&self.server(number, &more))
     }
 
-    /// Starts a server whose cluster is no more: it learns that while it starts, or soon after if nobody
-    /// told it in time.
+    /// Starts a server whose cluster was superseded. The server detects this during startup or
+    /// shortly afterwards.
     async fn fenced(&self, number: u32) -> Failure {
         match self.start(number, &[]).await {
             Err(refused) => refused,
@@ -84,7 +84,7 @@ async fn a_snapshot_becomes_a_new_cluster_and_the_old_one_is_kept_aside() {
     assert!(after.term >= before.term);
     put(&one, "again").await;
     one.stop().await;
-    // It is that cluster for good.
+    // The restored cluster persists across a restart.
     let one = site.start(1, &[]).await.unwrap();
     assert!(has(&one, "again").await && !has(&one, "after").await);
     one.stop().await;
@@ -120,7 +120,7 @@ async fn a_lost_quorum_is_recovered_and_who_comes_back_with_old_data_fences_itse
     assert!(has(&one, "a").await && has(&one, "b").await);
     assert_eq!(one.context().identity.supersedes, [old]);
 
-    // Two of three: a quorum of the old cluster, but for the one that tells them.
+    // These two would form a quorum of the old cluster, but the reset server informs them.
     let (two, three) = tokio::join!(site.fenced(2), site.fenced(3));
     for (number, refused) in [(2, two), (3, three)] {
         assert_eq!(refused.code, ExitCode::Refused, "{refused}");
@@ -129,7 +129,7 @@ async fn a_lost_quorum_is_recovered_and_who_comes_back_with_old_data_fences_itse
         let refused = site.start(number, &[]).await.map(drop).unwrap_err();
         assert!(refused.message.contains("this server is fenced"), "{refused}");
     }
-    // Who joined the restored cluster knows of it as well.
+    // A server that joined the restored cluster also knows which cluster it superseded.
     std::fs::rename(site.data(2).store(), site.data(2).db().join("etcd-old-1")).unwrap();
     std::fs::remove_file(site.data(2).path().join("server/fence.json")).unwrap();
     let two = site.joined(2).await;
@@ -148,7 +148,7 @@ async fn a_running_member_that_is_told_stops() {
     let one = site.start(1, &[]).await.unwrap();
     let two = site.joined(2).await;
     one.stop().await;
-    // The second server runs on without a quorum while the first one is reset.
+    // The second server keeps running without a quorum while the first one is reset.
     site.reset(1, &[]).unwrap();
     let one = site.start(1, &[]).await.unwrap();
     let ended = tokio::time::timeout(PATIENCE, two.ended()).await.unwrap();
@@ -168,7 +168,7 @@ async fn a_reset_that_died_is_finished_by_whoever_starts_next() {
     site.reset(1, &[]).unwrap();
     let db = site.data(1).db();
     let aside = db.join(&site.aside(1)[0]);
-    // As after the first rename, and as before it.
+    // Simulate a crash after the first rename, and then one before it.
     std::fs::rename(db.join("etcd"), db.join("etcd-reset")).unwrap();
     let one = site.start(1, &[]).await.unwrap();
     assert!(has(&one, "a").await);

@@ -1,54 +1,54 @@
-//! Why S3 did not do it, in words that lead somewhere.
+//! S3 errors with actionable messages.
 
 use std::io;
 
-/// Why S3 did not do it.
+/// The failure of an S3 operation.
 #[derive(Debug, thiserror::Error)]
 pub enum S3Error {
-    /// The settings cannot be used.
+    /// The settings are invalid.
     #[error("S3: {0}")]
     Settings(String),
-    /// The keys were refused.
+    /// The credentials were rejected.
     #[error("S3 refuses the keys for {place}: {reason}")]
     Denied {
         /// Bucket and folder.
         place: String,
-        /// In the service's words.
+        /// The service's message.
         reason: String,
     },
     /// There is no such bucket or object.
     #[error("S3 has no {what} in {place}")]
     Missing {
-        /// What was asked for.
+        /// The missing bucket or object.
         what: String,
         /// Bucket and folder.
         place: String,
     },
-    /// It took too long.
+    /// The operation timed out.
     #[error("S3 did not {action} in {seconds} s (etcd-s3-timeout)")]
     Timeout {
-        /// What was under way.
+        /// The operation that timed out.
         action: &'static str,
-        /// The limit.
+        /// The timeout in seconds.
         seconds: u64,
     },
     /// Anything else.
     #[error("S3 cannot {action} in {place}: {reason}")]
     Failed {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// Bucket and folder.
         place: String,
-        /// Why not.
+        /// The reason for the failure.
         reason: String,
     },
-    /// The file here cannot be read or written.
+    /// The local file cannot be read or written.
     #[error("{0}")]
     File(#[from] io::Error),
 }
 
 impl S3Error {
-    /// What `error` means for `action` on `what` in `place`.
+    /// Classifies an `error` from `action` on `what` in `place`.
     pub(super) fn of(
         action: &'static str,
         what: &str,
@@ -56,7 +56,7 @@ impl S3Error {
         error: &object_store::Error,
     ) -> Self {
         let reason = crate::error::chain(error);
-        // A refused list comes without a kind of its own: only its text says so.
+        // A denied list request has no specific error kind, so match on its text.
         let says = |codes: &[&str]| codes.iter().any(|code| reason.contains(code));
         let is_denied = matches!(
             error,

@@ -1,5 +1,5 @@
-//! How requests get to S3: with this program's TLS, by the proxy that is meant, each with its digest, and given up
-//! when nothing comes back.
+//! The HTTP transport for S3: it uses this program's TLS and the configured proxy, adds a digest to
+//! each upload, and times out on unresponsive connections.
 
 use std::io;
 use std::sync::Arc;
@@ -22,22 +22,24 @@ use super::S3Error;
 use crate::node::config::S3Config;
 use crate::pki::tls::{self, Roots};
 
-/// How long a connection to S3 may take, …
+/// The timeout for connecting to S3.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// … and one to the address where a cloud tells a machine its keys: it is near, or it is nowhere.
+/// The timeout for connecting to the cloud's instance metadata service, which is either nearby or
+/// absent.
 const CLOUD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an answer may take to begin, after what was sent: a dead connection is noticed, and tried anew.
+/// The timeout for a response to start after the request was sent, so that a dead connection is
+/// detected and retried.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Nobody's line is slower than this: so long a body may take on its way.
+/// The slowest assumed upload rate, from which the extra time for a request body is derived.
 const SLOWEST_BYTES_PER_SECOND: u64 = 64 * 1024;
 
-/// By this header S3 says where a bucket is.
+/// The header in which S3 reports a bucket's region.
 const REGION: &str = "x-amz-bucket-region";
 
-/// Connects to S3, and to the cloud that tells a machine its keys.
+/// Connects to S3, and to the instance metadata service that provides credentials.
 #[derive(Debug)]
 pub(super) struct Connector {
     bucket: Line,
@@ -45,8 +47,10 @@ pub(super) struct Connector {
 }
 
 impl Connector {
+    /// Creates the connector.
+    ///
     /// # Errors
-    /// The settings of TLS or of the proxy cannot be used.
+    /// Fails if the TLS or proxy settings are invalid.
     pub(super) fn new(config: &S3Config) -> Result<Self, S3Error> {
         let bad = |error: reqwest::Error| S3Error::Settings(crate::error::chain(&error));
         let tls = tls(config)?;
@@ -56,10 +60,11 @@ impl Connector {
             .tcp_keepalive(ANSWER_TIMEOUT / 2);
         #[cfg(target_os = "linux")]
         {
-            // What was sent and is acknowledged by nobody goes over another connection.
+            // Fail a connection whose data goes unacknowledged, so that the request is retried on
+            // another.
             bucket = bucket.tcp_user_timeout(ANSWER_TIMEOUT);
         }
-        // Without a word it is the environment's, as in K3s; no proxy leads to this very host.
+        // As in K3s, the proxy defaults to the environment's. A loopback endpoint bypasses it.
         if config.proxy == "none" || (config.proxy.is_empty() && is_here(&config.endpoint)) {
             bucket = bucket.no_proxy();
         } else if !config.proxy.is_empty() {
@@ -73,13 +78,13 @@ impl Connector {
             let region = config.region.clone();
             http.build().map(|http| Line { http, patience, region }).map_err(bad)
         };
-        // So that there is time to try again.
+        // Leave time for retries.
         let patience = ANSWER_TIMEOUT.min(config.timeout / 4);
         Ok(Self { bucket: line(bucket, patience)?, cloud: line(cloud, CLOUD_TIMEOUT)? })
     }
 
-    /// What [`HttpConnector::connect`] gets for requests to S3: for the cloud's address the time to connect is
-    /// another one.
+    /// Returns the options that [`HttpConnector::connect`] receives for S3 requests. The connect
+    /// timeout distinguishes them from metadata service requests.
     pub(super) fn options() -> ClientOptions {
         ClientOptions::new().with_connect_timeout(CONNECT_TIMEOUT)
     }
@@ -94,7 +99,7 @@ impl HttpConnector for Connector {
     }
 }
 
-/// One way that requests go.
+/// An HTTP client for one destination, with its response timeout.
 #[derive(Clone, Debug)]
 struct Line {
     http: reqwest::Client,
@@ -119,12 +124,12 @@ impl Line {
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let bytes = request.body().content_length() as u64;
         if request.method() == Method::PUT && bytes > 0 {
-            // A bucket with Object Lock takes nothing without a checksum, and this is the one that all services
-            // know: Backblaze refuses Amazon's newer headers.
+            // A bucket with Object Lock requires a checksum. MD5 is the one that all services
+            // support; Backblaze rejects Amazon's newer headers.
             let digest = digest(request.body().clone()).await?;
             request.headers_mut().insert("content-md5", digest);
         }
-        // Putting the parts together may take minutes, and is not to be begun twice.
+        // Completing a multipart upload may take minutes and must not be started twice.
         let is_patient = request.method() == Method::POST;
         let answer = self.http.call(request);
         let answer = if is_patient {
@@ -136,7 +141,8 @@ impl Line {
         self.check_region(answer)
     }
 
-    /// A bucket of another region: Amazon says so in a header, and in words that nobody understands.
+    /// Reports a bucket in another region clearly. Amazon gives the region in a header, but its
+    /// error message is obscure.
     fn check_region(&self, answer: HttpResponse) -> Result<HttpResponse, HttpError> {
         let status = answer.status();
         let there = answer.headers().get(REGION).and_then(|region| region.to_str().ok());
@@ -157,7 +163,7 @@ impl Line {
 }
 
 fn silent(limit: Duration) -> HttpError {
-    let why = format!("no answer in {} s", limit.as_secs_f32());
+    let why = format!("no response within {} s", limit.as_secs_f32());
     HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, why))
 }
 
@@ -171,7 +177,7 @@ async fn digest(body: HttpRequestBody) -> Result<HeaderValue, HttpError> {
         .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
 }
 
-/// Whether an endpoint is on this very host.
+/// Returns whether an endpoint is on this host's loopback.
 fn is_here(endpoint: &str) -> bool {
     let bare = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let Ok(authority) = bare.trim_end_matches('/').parse::<http::uri::Authority>() else {
@@ -181,7 +187,7 @@ fn is_here(endpoint: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
-/// TLS with the system's CAs, or with the one of the settings.
+/// Builds the TLS configuration with the system's CAs, or with the configured CA.
 fn tls(config: &S3Config) -> Result<rustls::ClientConfig, S3Error> {
     let bad = |why: String| S3Error::Settings(why);
     let built = if config.skip_ssl_verify || config.is_plain() {

@@ -1,7 +1,7 @@
-//! Snapshots in S3: put there, listed, fetched, removed.
+//! Snapshots in S3: upload, list, download and delete.
 //!
-//! An object appears when all of it is there: what broke off in the middle is none. Nothing here ever
-//! changes a file on this host but the one that is fetched.
+//! An object appears only when it is complete, so an interrupted upload leaves none. This module
+//! changes no local file except the download target.
 
 mod error;
 mod http;
@@ -27,22 +27,22 @@ pub use error::S3Error;
 use crate::cluster::snapshots::{SnapshotName, SnapshotView};
 use crate::node::config::S3Config;
 
-/// Where the notes about snapshots are, beside them: K3s's name.
+/// The name of the metadata folder next to the snapshots, as in K3s.
 const METADATA: &str = ".metadata";
 
-/// A file is sent in parts of so many bytes, …
+/// The size of each part of a multipart upload.
 const PART_BYTES: usize = 8 * 1024 * 1024;
 
-/// … so many of them at once.
+/// The number of parts that are uploaded concurrently.
 const PARTS_AT_ONCE: usize = 2;
 
-/// How long it may take to say that the parts of an upload are not wanted any more.
+/// The timeout for aborting a multipart upload.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a request is sent again that failed in passing.
+/// The number of retries after a transient failure.
 const RETRIES: usize = 5;
 
-/// Where a cloud tells a machine its keys.
+/// The address of the cloud's instance metadata service.
 const CLOUD: &str = "http://169.254.169.254";
 
 /// A bucket, or a folder in one.
@@ -52,15 +52,15 @@ pub struct Bucket {
     folder: String,
     name: String,
     timeout: Duration,
-    /// Without keys of its own it is what the machine may do, as its cloud tells it there.
+    /// The metadata service that provides the instance's credentials, if no keys are configured.
     cloud: Option<String>,
 }
 
 impl Bucket {
-    /// Opens a bucket; nothing is sent yet.
+    /// Opens a bucket without sending any request.
     ///
     /// # Errors
-    /// [`S3Error::Settings`].
+    /// Returns [`S3Error::Settings`] if the settings are invalid.
     pub fn open(config: &S3Config) -> Result<Self, S3Error> {
         Self::open_in(config, CLOUD)
     }
@@ -79,7 +79,7 @@ impl Bucket {
             .with_region(&config.region)
             .with_endpoint(endpoint)
             .with_virtual_hosted_style_request(in_host)
-            // Google's has no call that removes several objects.
+            // Google Cloud Storage has no bulk delete.
             .with_disable_bulk_delete(true)
             .with_retry(retry)
             .with_metadata_endpoint(cloud)
@@ -104,7 +104,7 @@ impl Bucket {
         })
     }
 
-    /// `s3://bucket/folder/name`.
+    /// Returns `s3://bucket/folder/name`.
     pub fn location(&self, name: &str) -> String {
         format!("s3://{}/{}", self.name, self.key(name))
     }
@@ -117,18 +117,19 @@ impl Bucket {
         format!("s3://{}/{}", self.name, self.folder)
     }
 
-    /// Copies a file there, with what is known of it. The object is looked at afterwards.
+    /// Uploads a file with its metadata, then verifies the object's size.
     ///
     /// # Errors
-    /// No object of this name is there then, or it is not this file's; the file is as it was.
+    /// On failure, the object is missing or does not match the file. The local file is unchanged.
     pub async fn upload(&self, file: &FilePath, view: &SnapshotView) -> Result<(), S3Error> {
-        // Beside the work, which is dropped when its time is over: what is there by then costs money.
+        // Kept outside the future, which is dropped on timeout, so that the upload can be aborted:
+        // orphaned parts cost money.
         let mut parts = None;
         let sent = self.limited("store the snapshot", self.send(file, view, &mut parts)).await;
         if let (Err(_), Some(mut parts)) = (&sent, parts) {
             let aborted = tokio::time::timeout(ABORT_TIMEOUT, parts.abort()).await;
             if !matches!(aborted, Ok(Ok(()))) {
-                tracing::warn!("parts of {} may have stayed in {}", view.name, self.place());
+                tracing::warn!("uploaded parts of {} may remain in {}", view.name, self.place());
             }
         }
         sent
@@ -168,17 +169,17 @@ impl Bucket {
         }
         let found = self.store.head(&key).await.map_err(failed)?;
         if found.size != view.bytes {
-            let reason = format!("it has {} bytes of {} there", found.size, view.bytes);
+            let reason = format!("the object has {} of {} bytes", found.size, view.bytes);
             return Err(S3Error::Failed { action: "store", place: self.place(), reason });
         }
         let note_key = self.key(&format!("{METADATA}/{}", view.name));
         self.store.put(&note_key, PutPayload::from(note)).await.map(drop).map_err(failed)
     }
 
-    /// The snapshots that are there, by name.
+    /// Lists the snapshots, sorted by name.
     ///
     /// # Errors
-    /// It cannot be listed.
+    /// Fails if the bucket cannot be listed.
     pub async fn list(&self) -> Result<Vec<SnapshotView>, S3Error> {
         let work = async {
             let folder = (!self.folder.is_empty()).then(|| Path::from(self.folder.as_str()));
@@ -204,10 +205,10 @@ impl Bucket {
         self.limited("list snapshots", work).await
     }
 
-    /// Returns only the names of the snapshots, which takes no request for each of them.
+    /// Returns only the names of the snapshots, which avoids one request per snapshot.
     ///
     /// # Errors
-    /// S3 is unreachable, or refuses.
+    /// Fails if S3 is unreachable or rejects the request.
     pub async fn names(&self) -> Result<Vec<SnapshotName>, S3Error> {
         let work = async {
             let folder = (!self.folder.is_empty()).then(|| Path::from(self.folder.as_str()));
@@ -221,7 +222,7 @@ impl Bucket {
         self.limited("list snapshots", work).await
     }
 
-    /// With what was noted when it was stored.
+    /// Adds the metadata that was stored with the snapshot.
     async fn completed(&self, mut view: SnapshotView) -> SnapshotView {
         let note = async {
             let key = self.key(&format!("{METADATA}/{}", view.name));
@@ -234,10 +235,10 @@ impl Bucket {
         view
     }
 
-    /// Fetches a snapshot into `file`, which must not exist; private from birth.
+    /// Downloads a snapshot into `file`, which must not exist and is created with a private mode.
     ///
     /// # Errors
-    /// It is not there, or not all of it came: then there is no file.
+    /// Fails if the snapshot is missing or the download is incomplete. No new file is left behind.
     pub async fn download(&self, name: &str, file: &FilePath) -> Result<(), S3Error> {
         let work = async {
             let found = self.store.get(&self.key(name)).await;
@@ -254,13 +255,13 @@ impl Bucket {
             }
             out.sync_all()?;
             if written != expected {
-                let reason = format!("{written} bytes of {expected} came");
+                let reason = format!("received {written} of {expected} bytes");
                 return Err(S3Error::Failed { action: "fetch", place: self.place(), reason });
             }
             Ok(())
         };
-        let fetched = self.limited("give the snapshot", work).await;
-        // One that was there before is not ours to remove.
+        let fetched = self.limited("deliver the snapshot", work).await;
+        // Do not delete a file that already existed.
         let existed = matches!(&fetched, Err(S3Error::File(error))
             if error.kind() == io::ErrorKind::AlreadyExists);
         if fetched.is_err() && !existed {
@@ -269,10 +270,10 @@ impl Bucket {
         fetched
     }
 
-    /// Removes a snapshot and what was noted of it. One that is not there is fine.
+    /// Deletes a snapshot and its metadata. A missing snapshot is not an error.
     ///
     /// # Errors
-    /// It may still be there.
+    /// On failure, the snapshot may still exist.
     pub async fn remove(&self, name: &str) -> Result<(), S3Error> {
         let work = async {
             for key in [self.key(name), self.key(&format!("{METADATA}/{name}"))] {
@@ -304,14 +305,14 @@ impl Bucket {
     fn failed_for(&self, action: &'static str, what: &str, error: &object_store::Error) -> S3Error {
         let reason = crate::error::chain(error);
         if self.cloud.as_ref().is_some_and(|cloud| reason.contains(cloud)) {
-            let why = "no access-key is set, and this machine's cloud gives it none";
+            let why = "no access-key is set, and the instance metadata service provides none";
             return S3Error::Settings(format!("{why}: {reason}"));
         }
         S3Error::of(action, what, self.place(), error)
     }
 }
 
-/// The next part of a file, and the file again.
+/// Reads the next part of a file, and returns it along with the file.
 async fn read_part(mut file: File) -> io::Result<(Bytes, File)> {
     let read = tokio::task::spawn_blocking(move || {
         let mut part = Vec::with_capacity(PART_BYTES);

@@ -1,11 +1,11 @@
-//! Where a bucket is: the URL of its endpoint, with the bucket's name in the host or in the path.
+//! Builds a bucket's endpoint URL, with the bucket name in either the host or the path.
 
 use crate::node::config::S3Config;
 
-/// Amazon's general host: it sends those away whose bucket is in another region.
+/// Amazon's global host, which rejects requests for buckets in other regions.
 const AMAZON: &str = "s3.amazonaws.com";
 
-/// The endpoint as a URL, and whether the bucket is in its host name.
+/// Returns the endpoint URL, and whether the bucket is part of its host name.
 pub(super) fn endpoint(config: &S3Config) -> (String, bool) {
     let scheme = if config.is_plain() { "http" } else { "https" };
     let bare = config.endpoint.trim().trim_end_matches('/');
@@ -14,7 +14,7 @@ pub(super) fn endpoint(config: &S3Config) -> (String, bool) {
     let in_host = match config.bucket_lookup_type.as_str() {
         "dns" => true,
         "path" => false,
-        // A name with a dot is in no certificate.
+        // A bucket name with a dot does not match the service's wildcard certificate.
         _ => wants_names(&host) && (config.is_plain() || !config.bucket.contains('.')),
     };
     if in_host {
@@ -24,13 +24,14 @@ pub(super) fn endpoint(config: &S3Config) -> (String, bool) {
     }
 }
 
-/// Amazon's host for a region; China's are apart.
+/// Returns Amazon's host for a region. The China regions use a separate domain.
 fn regional(region: &str) -> String {
     let end = if region.starts_with("cn-") { ".cn" } else { "" };
     format!("s3.{region}.amazonaws.com{end}")
 }
 
-/// Whether a service has a host name for each bucket, as K3s's client decides: Alibaba's takes nothing else.
+/// Returns whether a service uses a host name per bucket, by the rule of K3s's client. Alibaba
+/// supports nothing else.
 fn wants_names(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     ["amazonaws.com", "amazonaws.com.cn", "aliyuncs.com"].iter().any(|end| name.ends_with(end))
