@@ -1,4 +1,4 @@
-# For .github/workflows/: the cluster of examples/lab-in-ci in a job of GitHub Actions.
+# A GitHub Actions workflow that runs examples/lab-in-ci. Copy it to .github/workflows/.
 name: cluster
 on: [push]
 jobs:
@@ -9,7 +9,7 @@ jobs:
       - uses: actions/checkout@v4
       - name: Build
         run: cargo build --release --locked
-      - name: A cluster on this machine
+      - name: Run a cluster on this machine
         run: examples/lab-in-ci
         env:
           K3SUP: ${{ github.workspace }}/target/release/k3sup-rs

@@ -1,5 +1,5 @@
-# The machines that multipass/provision makes. Their addresses are known when they run: the script keeps them in a file of variables,
-# which is given with each command: -e @multipass/.state/addresses.yaml. In docs/trying.md is how.
+# The virtual machines that multipass/provision creates. Their addresses are known only once they run, so the script
+# writes them to a variables file. Pass it to each command: -e @multipass/.state/addresses.yaml. See docs/trying.md.
 all:
   vars:
     cluster_name: multipass
@@ -7,7 +7,7 @@ all:
     ansible_user: ubuntu
     ansible_become: true
     ansible_ssh_private_key_file: "{{ inventory_dir }}/../multipass/.state/id"
-    # Addresses are given out again to machines that have other keys.
+    # Multipass reuses addresses for machines with other host keys, so these hosts get their own known_hosts file.
     ansible_ssh_common_args: "-o UserKnownHostsFile={{ inventory_dir }}/../multipass/.state/known_hosts"
   children:
     servers:

@@ -1,8 +1,9 @@
-# The machines of vagrant/Vagrantfile, once vagrant/provision has written how they are reached. In docs/trying.md is how.
+# The virtual machines of vagrant/Vagrantfile. Run vagrant/provision first to write their SSH configuration. See
+# docs/trying.md.
 all:
   vars:
     cluster_name: vagrant
-    # Address, port, user and key of each host are looked up there by its name. Machines that are made anew have new keys.
+    # This file has the address, port, user and key of each host, by name. Recreated machines have new keys.
     ansible_ssh_common_args: >-
       -F {{ inventory_dir }}/../vagrant/.vagrant/ssh-config
     ansible_become: true

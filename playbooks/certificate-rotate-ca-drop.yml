@@ -1,36 +1,36 @@
-# The third stage of `k3sup-rs certificate rotate-ca`: the old CAs are believed no longer. Before that the token files get the new CA's
-# hash: from here on the old form of the token leads nobody to the cluster.
+# Third stage of `k3sup-rs certificate rotate-ca`: nodes stop trusting the old CAs. The token files get the new CA hash
+# first, because a token with the old hash cannot be used to join after this stage.
 
-- name: Token files have the new CA's hash
+- name: Write the new CA hash to the token files
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
-    - name: Token
+    - name: Write the token file
       copy:
         content: "{{ cluster.token if inventory_hostname in groups.servers else cluster.agent_token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
 
-- name: Servers believe the old CAs no longer
+- name: Stop trusting the old CAs on servers
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Forget the old CAs
+    - name: Remove the old CAs
       command:
         argv:
           ["{{ layout.binary }}", certificate, rotate-ca, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120
 
-- name: Agents believe the old CAs no longer
+- name: Stop trusting the old CAs on agents
   hosts: agents
   any_errors_fatal: true
   tasks:
-    - name: Register again
+    - name: Register the agent again
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120

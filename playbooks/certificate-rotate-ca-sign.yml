@@ -1,25 +1,25 @@
-# The second stage of `k3sup-rs certificate rotate-ca`: servers show certificates of the new CAs, agents get such certificates.
+# Second stage of `k3sup-rs certificate rotate-ca`: servers and agents switch to certificates signed by the new CAs.
 
-- name: Servers show certificates of the new CAs
+- name: Issue server certificates from the new CAs
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Sign with the new CAs
+    - name: Sign certificates with the new CAs
       command:
         argv:
           ["{{ layout.binary }}", certificate, rotate-ca, --stage, sign, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120
 
-- name: Agents get certificates of the new CAs
+- name: Issue agent certificates from the new CAs
   hosts: agents
   any_errors_fatal: true
   tasks:
-    - name: Register again
+    - name: Register the agent again
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120

@@ -1,26 +1,27 @@
-# The first stage of `k3sup-rs certificate rotate-ca`: all nodes believe the new CAs beside the old ones. The first server makes them,
-# the others get them from a server that has them. A server refuses a stage as long as another has not taken the one before.
+# First stage of `k3sup-rs certificate rotate-ca`: all nodes trust the new CAs in addition to the old ones. The first
+# server generates them, and the others fetch them from a server that has them. A server refuses a stage until all other
+# servers have completed the previous one.
 
-- name: Servers believe the new CAs, too
+- name: Trust the new CAs on servers
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Believe the new CAs
+    - name: Trust the new CAs
       command:
         argv:
           ["{{ layout.binary }}", certificate, rotate-ca, --stage, trust, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120
 
-- name: Agents believe the new CAs, too
+- name: Trust the new CAs on agents
   hosts: agents
   any_errors_fatal: true
   tasks:
-    - name: Register again
+    - name: Register the agent again
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120

@@ -1,23 +1,24 @@
-# What `k3sup-rs certificate rotate` does: every node makes its certificates anew and shows them on new connections. Nothing is restarted.
+# Implements `k3sup-rs certificate rotate`: every node reissues its certificates and presents them on new connections.
+# Nothing is restarted.
 
-- name: Servers, one after another
+- name: Rotate server certificates, one at a time
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: New certificates
+    - name: Rotate the certificates
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120
 
-- name: Agents
+- name: Rotate agent certificates
   hosts: agents
   tasks:
-    - name: New certificate
+    - name: Rotate the certificate
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120

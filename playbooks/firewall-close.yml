@@ -1,5 +1,5 @@
-# Closes in the firewall again what firewall.yml opened.
-- name: Close what was opened
+# Removes the firewall rules that firewall.yml added.
+- name: Remove the added firewall rules
   command:
     argv:
       - sh

@@ -1,7 +1,7 @@
-# Opens the ports of `openings` in the firewall that runs: ufw or firewalld. Without one there is nothing to open.
+# Opens the ports listed in `openings` in the active firewall (ufw or firewalld). Does nothing if neither is active.
 #
-# The first task says which rules are missing, as the commands that make them; so what runs is what a check shows.
-- name: What the firewall keeps closed
+# The first task prints the commands that add the missing rules, so `--check` shows exactly what a real run executes.
+- name: Find the missing firewall rules
   command:
     argv: "{{ ['sh', '-c', script, 'sh'] + openings }}"
   vars:
@@ -46,12 +46,12 @@
   changed_when: false
   check_mode: false
   register: closed
-# A line is one command, which a shell need not read.
-- name: Open what it keeps closed
+# Each line is a single command that needs no shell.
+- name: Add the missing firewall rules
   command:
     cmd: "{{ item }}"
   loop: "{{ closed.stdout_lines | default([]) }}"
-- name: Remember it for reset
+- name: Record the added rules for reset
   command:
     argv:
       - sh

@@ -1,12 +1,12 @@
-# HAProxy in front of the servers. What was there before is remembered for reset, and for a change to nginx.
-- name: What HAProxy did before
+# Sets up HAProxy in front of the servers. The previous state is recorded for `reset` and for a switch to nginx.
+- name: Record the previous HAProxy state
   import_tasks: loadbalancer-remember.yml
   vars: {program: haproxy}
-- name: HAProxy is installed
+- name: Install HAProxy
   package:
     name: haproxy
   register: balancer_package
-- name: Remember that it came with this
+- name: Record the package installation
   file:
     path: "{{ marks }}/installed-haproxy"
     state: touch
@@ -14,45 +14,45 @@
     modification_time: preserve
     mode: "0644"
   when: balancer_package is changed
-- name: Directory of a lab host's configuration
+- name: Create the lab host's HAProxy directory
   file:
     path: "{{ root }}/etc/haproxy"
     state: directory
     mode: "0755"
   when: root | length > 0
-- name: Unit of a lab host
+- name: Write the lab host's HAProxy unit
   template:
     src: haproxy.service.j2
     dest: "{{ layout.unit_dir }}/haproxy.service"
     mode: "0644"
   when: root | length > 0
-- name: Keep the configuration that was there
+- name: Back up the existing configuration
   command:
     argv: [cp, -p, "{{ root }}/etc/haproxy/haproxy.cfg", "{{ root }}/etc/haproxy/haproxy.cfg.before-k3sup"]
     creates: "{{ marks }}/loadbalancer-haproxy"
     removes: "{{ root }}/etc/haproxy/haproxy.cfg"
-- name: Remember that it is the load balancer
+- name: Mark the load balancer as managed
   file:
     path: "{{ marks }}/loadbalancer-haproxy"
     state: touch
     access_time: preserve
     modification_time: preserve
     mode: "0644"
-- name: HAProxy's configuration
+- name: Write the HAProxy configuration
   template:
     src: haproxy.cfg.j2
     dest: "{{ root }}/etc/haproxy/haproxy.cfg"
     mode: "0644"
     validate: haproxy -c -f %s
   notify: reload HAProxy
-- name: SELinux lets it listen and connect
+- name: Allow the load balancer in SELinux
   import_tasks: loadbalancer-selinux.yml
   vars: {program: haproxy, switches: [haproxy_connect_any], ports: []}
   when: ansible_selinux.status == 'enabled'
 - name: Take over from nginx
   import_tasks: loadbalancer-switch.yml
   vars: {program: haproxy, other: nginx}
-- name: HAProxy runs now and after a boot
+- name: Start and enable HAProxy
   service:
     name: haproxy
     state: started

@@ -1,5 +1,5 @@
-# One address for all load balancers: it is where a load balancer works.
-- name: What keepalived needs to know is there
+# Sets up keepalived, which assigns one virtual IP address to whichever load balancer is healthy.
+- name: Check the keepalived variables
   assert:
     quiet: true
     that:
@@ -8,26 +8,26 @@
       - "(':' in loadbalancer_vip) == (':' in node_ip)"
       - root | length == 0
     fail_msg: >-
-      loadbalancer_vip needs balancers whose own addresses (node_ip) are of the same family, real hosts, and, if it is an IPv4 address,
-      loadbalancer_vip_password (at most 8 characters: VRRP has no more)
-- name: What keepalived did before
+      loadbalancer_vip needs load balancers that are not lab hosts and whose addresses (node_ip) are of the same IP
+      family. An IPv4 address also needs loadbalancer_vip_password (at most 8 characters, the limit of VRRP)
+- name: Record the previous keepalived state
   import_tasks: loadbalancer-remember.yml
   vars: {program: keepalived}
-- name: What asks the cluster is there
+- name: Look for curl
   stat:
     path: /usr/bin/curl
     get_checksum: false
   register: curl
-# RHEL 9 and its kin have it in a package of another name, which this one conflicts with.
-- name: curl is installed
+# RHEL 9 and its derivatives ship curl in a differently named package that conflicts with this one.
+- name: Install curl
   package:
     name: curl
   when: not curl.stat.exists
-- name: keepalived is installed
+- name: Install keepalived
   package:
     name: keepalived
   register: keepalived_package
-- name: Remember that it came with this
+- name: Record the package installation
   file:
     path: "{{ marks }}/installed-keepalived"
     state: touch
@@ -35,30 +35,30 @@
     modification_time: preserve
     mode: "0644"
   when: keepalived_package is changed
-- name: Keep the configuration that was there
+- name: Back up the existing configuration
   command:
     argv: [cp, -p, /etc/keepalived/keepalived.conf, /etc/keepalived/keepalived.conf.before-k3sup]
     creates: "{{ marks }}/loadbalancer-keepalived"
     removes: /etc/keepalived/keepalived.conf
-- name: Remember that it holds the address
+- name: Mark keepalived as managed
   file:
     path: "{{ marks }}/loadbalancer-keepalived"
     state: touch
     access_time: preserve
     modification_time: preserve
     mode: "0644"
-- name: keepalived's configuration
+- name: Write the keepalived configuration
   template:
     src: keepalived.conf.j2
     dest: /etc/keepalived/keepalived.conf
     mode: "0600"
     validate: keepalived -t -f %s
   notify: reload keepalived
-- name: SELinux lets it ask the cluster
+- name: Allow the health check in SELinux
   import_tasks: loadbalancer-selinux.yml
   vars: {program: keepalived, switches: [keepalived_connect_any], ports: []}
   when: ansible_selinux.status == 'enabled'
-- name: keepalived runs now and after a boot
+- name: Start and enable keepalived
   service:
     name: keepalived
     state: started

@@ -1,12 +1,13 @@
-# nginx with its stream module in front of the servers. What was there before is remembered for reset, and for a change to HAProxy.
-- name: What nginx did before
+# Sets up nginx with its stream module in front of the servers. The previous state is recorded for `reset` and for a
+# switch to HAProxy.
+- name: Record the previous nginx state
   import_tasks: loadbalancer-remember.yml
   vars: {program: nginx}
-- name: nginx is installed
+- name: Install nginx
   package:
     name: "{{ ['nginx', 'libnginx-mod-stream' if ansible_os_family == 'Debian' else 'nginx-mod-stream'] }}"
   register: balancer_package
-- name: Remember that it came with this
+- name: Record the package installation
   file:
     path: "{{ marks }}/installed-nginx"
     state: touch
@@ -14,36 +15,36 @@
     modification_time: preserve
     mode: "0644"
   when: balancer_package is changed
-- name: Keep the configuration that was there
+- name: Back up the existing configuration
   command:
     argv: [cp, -p, /etc/nginx/nginx.conf, /etc/nginx/nginx.conf.before-k3sup]
     creates: "{{ marks }}/loadbalancer-nginx"
     removes: /etc/nginx/nginx.conf
-- name: Remember that it is the load balancer
+- name: Mark the load balancer as managed
   file:
     path: "{{ marks }}/loadbalancer-nginx"
     state: touch
     access_time: preserve
     modification_time: preserve
     mode: "0644"
-# Looking at a configuration opens the file with the process's number, whose directory only the first start makes.
-- name: Directory for its process's number
+# Validating the configuration opens the PID file, whose directory is otherwise created only by the first start.
+- name: Create the PID file directory
   file:
     path: /run/nginx
     state: directory
   when: ansible_os_family == 'Alpine'
-- name: nginx's configuration
+- name: Write the nginx configuration
   template:
     src: nginx.conf.j2
     dest: /etc/nginx/nginx.conf
     mode: "0644"
     validate: nginx -t -q -c %s
   notify: reload nginx
-- name: What tells SELinux of ports
+- name: Install semanage
   package:
     name: policycoreutils-python-utils
   when: ansible_selinux.status == 'enabled'
-- name: SELinux lets it listen and connect
+- name: Allow the load balancer in SELinux
   import_tasks: loadbalancer-selinux.yml
   vars:
     program: nginx
@@ -53,7 +54,7 @@
 - name: Take over from HAProxy
   import_tasks: loadbalancer-switch.yml
   vars: {program: nginx, other: haproxy}
-- name: nginx runs now and after a boot
+- name: Start and enable nginx
   service:
     name: nginx
     state: started

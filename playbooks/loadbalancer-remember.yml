@@ -1,5 +1,6 @@
-# Remembers what `program` did before it becomes a load balancer, once, so that reset can put it back. Lab hosts have nothing before.
-- name: Did it run before, and at a boot
+# Records once whether `program` was running and enabled before it became a load balancer, so that `reset` can restore
+# that state. Lab hosts have no previous state.
+- name: Record the previous service state
   command:
     argv:
       - sh

@@ -1,6 +1,6 @@
-# SELinux lets `program` connect to any port by its `switches`, and listen on `ports`, which its policy gives to nobody. What was not so
-# before is noted, for reset.
-- name: Tell SELinux
+# Enables the SELinux booleans in `switches`, which let `program` connect to any port, and lets it listen on `ports`,
+# which the policy does not assign to any service. The changes are recorded for `reset`.
+- name: Set the SELinux booleans and ports
   command:
     argv:
       - sh

@@ -1,4 +1,5 @@
-# Hands the ports from the load balancer `other`, if that was in use, to `program`, which is installed and configured by now.
+# Moves the ports from the load balancer `other`, if it was in use, to `program`, which is already installed and
+# configured.
 - name: Look for the previous load balancer
   stat:
     path: "{{ marks }}/loadbalancer-{{ other }}"
@@ -28,6 +29,8 @@
         name: "{{ other }}"
         state: started
         enabled: true
-    - name: The switch failed
+    - name: Report the failed switch
       fail:
-        msg: the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; {{ other }} is the load balancer again
+        msg: >-
+          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; {{ other }} is the load balancer
+          again

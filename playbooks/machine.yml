@@ -1,7 +1,7 @@
-# A host's packages, and its reboot, where there is something to do. A lab host shares this machine: its packages are left alone, and its node
-# is restarted in the place of a reboot.
+# Upgrades a host's packages and reboots it, if needed. A lab host shares the control node's operating system, so its
+# packages are not upgraded and its node is restarted instead of rebooted.
 
-- name: Packages to upgrade
+- name: List the upgradable packages
   command:
     argv:
       - /bin/sh
@@ -24,10 +24,10 @@
   changed_when: false
   check_mode: false
   when: os_upgrade | default(false) and not ansible_facts.lab_root
-- name: What waits
+- name: Record the outdated packages
   set_fact:
     outdated: "{{ packages.stdout_lines | default([]) | select('match', 'package ') | list }}"
-- name: Does it need a reboot
+- name: Check whether a reboot is required
   command: &need
     argv:
       - /bin/sh
@@ -54,16 +54,16 @@
   register: before
   changed_when: false
   check_mode: false
-- name: What is due
+- name: Decide whether to reboot
   set_fact:
     reboots: "{{ not reboot_never | default(false) and (reboot_all | default(false) or before.stdout == 'yes') }}"
-- name: Whether anything is
+- name: Decide whether maintenance is due
   set_fact:
     due: "{{ reboots or outdated | length > 0 }}"
 - name: Wait for a running re-encryption
   import_tasks: k3s/reencryption-wait.yml
   when: distribution == 'k3s' and role == 'server' and due
-- name: The others can do without it
+- name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
@@ -85,16 +85,16 @@
         fi
     timeout: 3600
   when: outdated | length > 0
-- name: Does it need a reboot now
+- name: Check whether the upgrade requires a reboot
   command: *need
   register: after
   changed_when: false
   when: outdated | length > 0 and not reboots and not reboot_never | default(false)
-- name: It does
+- name: Schedule the reboot
   set_fact:
     reboots: true
   when: after.stdout | default('') == 'yes'
-- name: Another leads
+- name: Transfer leadership
   member:
     state: follower
     node: "{{ inventory_hostname }}"
@@ -102,38 +102,38 @@
 - name: Drain before the reboot
   when: distribution == 'k3s' and role == 'agent' and reboots and drain | default(true) | bool
   block:
-    - name: Drain
+    - name: Drain the node
       import_tasks: k3s/drain.yml
   rescue:
     - name: Undo the cordon
       import_tasks: k3s/uncordon.yml
-    - name: The drain failed
+    - name: Report the failed drain
       fail:
         msg: the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; the host was not rebooted
-- name: Reboot
+- name: Reboot the host
   reboot:
     reboot_timeout: "{{ reboot_timeout | default(900) }}"
   when: reboots and not ansible_facts.lab_root
-- name: Restart in its place
+- name: Restart the lab node instead of rebooting
   service:
     name: "{{ layout.service }}"
     state: restarted
   when: reboots and ansible_facts.lab_root and role != 'loadbalancer'
-- name: Ready
+- name: Wait until the node is ready
   ready:
     timeout: 300
   when: role != 'loadbalancer' and due
-- name: Votes, and has caught up
+- name: Wait until the member has caught up
   member:
     state: caught_up
     node: "{{ inventory_hostname }}"
     timeout: 300
   when: role == 'server' and due
-# Also when no reboot is due: a killed run may have rebooted the host already.
-- name: Uncordon
+# This runs even if no reboot is due, because a killed run may already have rebooted the host.
+- name: Uncordon the node
   import_tasks: k3s/uncordon.yml
   when: distribution == 'k3s' and role == 'agent'
-- name: Forget that it was needed
+- name: Clear the reboot-required flag
   file:
     path: "{{ ansible_facts.lab_root }}/run/reboot-required"
     state: absent

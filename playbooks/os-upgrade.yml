@@ -1,4 +1,5 @@
-# What `k3sup-rs os upgrade` does: the packages and the kernel of every host, one at a time behind gates. See reboot.yml.
+# Implements `k3sup-rs os upgrade`: upgrades the packages and the kernel of every host, one host at a time with quorum
+# checks. See reboot.yml.
 
 - import_playbook: reboot.yml
   vars:

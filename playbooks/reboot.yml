@@ -1,35 +1,36 @@
-# What `k3sup-rs reboot` does: hosts that need it start anew, one at a time behind gates. `k3sup-rs os upgrade` upgrades their packages before.
+# Implements `k3sup-rs reboot`: reboots the hosts that need it, one at a time with quorum checks. `k3sup-rs os upgrade`
+# upgrades their packages first.
 #
-# Beside the variables of site.yml:
-#   reboot_all     also hosts that do not need it
-#   reboot_never   no host, whatever it needs
-#   os_upgrade     packages are upgraded first
+# Variables, in addition to those of site.yml:
+#   reboot_all     also reboot hosts that do not need it
+#   reboot_never   reboot no host, even if it needs it
+#   os_upgrade     upgrade the packages first
 
-- name: Servers, one after another, the leader last
+- name: Maintain servers one at a time, leader last
   hosts: servers
   order: rolling
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Care for the machine
+    - name: Maintain the host
       import_tasks: machine.yml
 
-- name: Agents, one after another
+- name: Maintain agents one at a time
   hosts: agents
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Care for the machine
+    - name: Maintain the host
       import_tasks: machine.yml
 
-- name: Load balancers, one after another
+- name: Maintain load balancers one at a time
   hosts: loadbalancers
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Care for the machine
+    - name: Maintain the host
       import_tasks: machine.yml
-    - name: It accepts connections
+    - name: Wait for the load balancer ports
       wait_for:
         host: "{{ node_ip }}"
         port: "{{ item }}"

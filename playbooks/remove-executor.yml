@@ -1,4 +1,4 @@
-# Takes away what looked at the host and changed it. Whoever looks again pushes it again.
+# Removes the executor, the program that inspects and changes the host. The next command uploads it again.
 
 - name: Remove the executor
   file:
@@ -6,7 +6,7 @@
     state: absent
   when: ansible_facts.executor_cache
   changed_when: false
-- name: Remove the directory that was made for it, if nothing else is in it
+- name: Remove the cache directory if it is empty
   command:
     argv:
       - rmdir

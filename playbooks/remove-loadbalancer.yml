@@ -1,48 +1,48 @@
-# Takes `program` away as a load balancer, if site.yml made it one: the configuration that was there comes back, and it runs, now and after
-# a boot, as it did before; a package that came with site.yml goes.
-- name: Was it made a load balancer
+# Removes `program` as a load balancer, if site.yml set it up. Restores its previous configuration and its previous
+# running and enabled state. Removes the package if site.yml installed it.
+- name: Check whether the service is managed
   stat:
     path: "{{ marks }}/loadbalancer-{{ program }}"
   register: mark
-- name: Did it come with that
+- name: Check who installed the package
   stat:
     path: "{{ marks }}/installed-{{ program }}"
   register: installed
-- name: Did it run before
+- name: Check whether the service ran before
   stat:
     path: "{{ marks }}/ran-{{ program }}"
   register: ran
-- name: Did it start at a boot
+- name: Check whether the service was enabled before
   stat:
     path: "{{ marks }}/enabled-{{ program }}"
   register: enabled
-- name: Stop it
+- name: Stop the service
   service:
     name: "{{ program }}"
     state: stopped
     enabled: false
   when: mark.stat.exists
-- name: Its configuration goes
+- name: Remove the configuration
   file:
     path: "{{ config }}"
     state: absent
   when: mark.stat.exists
-- name: The configuration that was there comes back
+- name: Restore the previous configuration
   command:
     argv: [mv, "{{ config }}.before-k3sup", "{{ config }}"]
     removes: "{{ config }}.before-k3sup"
   when: mark.stat.exists
-- name: It runs as before
+- name: Start the service if it ran before
   service:
     name: "{{ program }}"
     state: started
   when: mark.stat.exists and ran.stat.exists and not installed.stat.exists
-- name: It starts at a boot as before
+- name: Enable the service if it was enabled before
   service:
     name: "{{ program }}"
     enabled: true
   when: mark.stat.exists and enabled.stat.exists and not installed.stat.exists
-- name: SELinux forbids again what it forbade
+- name: Revert the SELinux changes
   command:
     argv:
       - sh
@@ -60,12 +60,12 @@
       - sh
       - "{{ marks }}/selinux-{{ program }}"
   when: mark.stat.exists and ansible_selinux.status == 'enabled'
-- name: A package that came with it goes
+- name: Remove the package that k3sup-rs installed
   package:
     name: "{{ program }}"
     state: absent
   when: installed.stat.exists
-- name: Marks
+- name: Remove the marker files
   file:
     path: "{{ marks }}/{{ item }}"
     state: absent

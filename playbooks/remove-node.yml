@@ -5,7 +5,7 @@
     name: "{{ layout.service }}"
     state: stopped
     enabled: false
-- name: Remove its files
+- name: Remove the node's files
   file:
     path: "{{ item }}"
     state: absent

@@ -1,36 +1,37 @@
-# What `k3sup-rs remove` does first; the rest (references to the node in what the others have) is site.yml without it.
+# First part of `k3sup-rs remove`. The command then runs site.yml without the node, which removes the references to it
+# from the other hosts.
 #
-# Beside the variables of site.yml:
-#   leaving_node   what the cluster calls the node
-#   leaving_host   its host in the inventory; a pattern that selects none when there is none
-#   doors          servers that were ready when the run began
+# Variables, in addition to those of site.yml:
+#   leaving_node   the node's name in the cluster
+#   leaving_host   its inventory host, or a pattern that matches nothing if it has none
+#   doors          the servers that were ready when the run started
 
-- name: Out of the cluster
+- name: Remove the member from the cluster
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Take it out
+    - name: Remove the member
       import_tasks: take-out.yml
 
-- name: Off its host
+- name: Clean up the host
   hosts: "{{ leaving_host }}"
   tasks:
     - name: Remove the node
       import_tasks: remove-node.yml
-    - name: The firewall
+    - name: Close the firewall ports
       import_tasks: firewall-close.yml
     - name: Remove the executor
       import_tasks: remove-executor.yml
   handlers:
-    - name: Forget the units
+    - name: Reload the service manager
       listen: units are gone
       service:
         daemon_reload: true
 
-- name: Out of mind
+- name: Delete the node from the cluster
   hosts: servers
   tasks:
-    - name: Its node
+    - name: Delete the node
       member:
         state: forgotten
         node: "{{ leaving_node }}"

@@ -1,38 +1,39 @@
-# What `k3sup-rs replace` does first: the node that was leaves, and its data is set aside. site.yml then lets the new one join.
+# First part of `k3sup-rs replace`: removes the old node from the cluster and moves its data to a backup directory.
+# site.yml then joins the new node.
 #
 # The variables are those of remove.yml.
 
-- name: Out of the cluster
+- name: Remove the member from the cluster
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Take it out
+    - name: Remove the member
       import_tasks: take-out.yml
 
-- name: Off its host
+- name: Clean up the host
   hosts: "{{ leaving_host }}"
   tasks:
-    - name: Is there a node
+    - name: Look for the service unit
       stat:
         path: "{{ layout.unit_file }}"
         get_checksum: false
       register: unit
-    - name: Stop it
+    - name: Stop the service
       service:
         name: "{{ layout.service }}"
         state: stopped
         enabled: false
       when: unit.stat.exists
-    - name: Set its data aside
+    - name: Move the data to a backup directory
       command:
         argv: [mv, "{{ item }}", "{{ item }}-removed-{{ run.stamp }}"]
         removes: "{{ item }}"
       loop: ["{{ layout.data_dir }}/server/db", "{{ layout.data_dir }}/agent"]
 
-- name: Out of mind
+- name: Delete the node from the cluster
   hosts: servers
   tasks:
-    - name: Its node
+    - name: Delete the node
       member:
         state: forgotten
         node: "{{ leaving_node }}"

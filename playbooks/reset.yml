@@ -1,55 +1,56 @@
-# What `k3sup-rs reset` does: hosts become as they were before `up`. All data of the nodes is removed.
+# Implements `k3sup-rs reset`: returns hosts to their state before `up` and deletes all node data.
 
-- name: Agents first
+- name: Reset the agents
   hosts: agents
   tasks:
     - name: Remove the node
       import_tasks: remove-node.yml
   handlers:
-    - name: Forget the units
+    - name: Reload the service manager
       listen: units are gone
       service:
         daemon_reload: true
 
-- name: Servers
+- name: Reset the servers
   hosts: servers
   tasks:
     - name: Remove the node
       import_tasks: remove-node.yml
   handlers:
-    - name: Forget the units
+    - name: Reload the service manager
       listen: units are gone
       service:
         daemon_reload: true
 
-- name: Load balancers
+- name: Reset the load balancers
   hosts: loadbalancers
   vars:
     root: "{{ ansible_facts.lab_root | default('', true) }}"
     marks: "{{ root }}/var/lib/k3sup-rs"
   tasks:
-    - name: keepalived
+    - name: Remove keepalived
       import_tasks: remove-loadbalancer.yml
       vars: {program: keepalived, config: /etc/keepalived/keepalived.conf}
-    - name: HAProxy
+    - name: Remove HAProxy
       import_tasks: remove-loadbalancer.yml
       vars: {program: haproxy, config: "{{ root }}/etc/haproxy/haproxy.cfg"}
-    - name: nginx
+    - name: Remove nginx
       import_tasks: remove-loadbalancer.yml
       vars: {program: nginx, config: /etc/nginx/nginx.conf}
-    - name: A lab host's unit
+    - name: Remove the lab host's HAProxy unit
       file:
         path: "{{ layout.unit_dir }}/haproxy.service"
         state: absent
       when: root | length > 0
 
-# Last, for a host may be in several groups, and handlers have marks there, too.
-- name: What was remembered on hosts
+# This play runs last because a host may be in several groups, and pending handlers keep their markers in the same
+# directory.
+- name: Remove the remaining state from hosts
   hosts: servers:agents:loadbalancers
   tasks:
-    - name: The firewall
+    - name: Close the firewall ports
       import_tasks: firewall-close.yml
-    - name: Marks
+    - name: Remove the marker files
       file:
         path: "{{ ansible_facts.lab_root | default('', true) }}/var/lib/k3sup-rs"
         state: absent

@@ -1,42 +1,42 @@
-# What `k3sup-rs restart` does: every node is restarted, servers one at a time behind gates, then agents in batches.
+# Implements `k3sup-rs restart`: restarts servers one at a time with quorum checks, then agents in batches.
 
-- name: Servers, one after another, the leader last
+- name: Restart servers one at a time, leader last
   hosts: servers
   order: rolling
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: The others can do without it
+    - name: Check quorum without this server
       member:
         state: spare
         node: "{{ inventory_hostname }}"
         timeout: 120
-    - name: Another leads
+    - name: Transfer leadership
       member:
         state: follower
         node: "{{ inventory_hostname }}"
-    - name: Restart
+    - name: Restart the service
       service:
         name: "{{ layout.service }}"
         state: restarted
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120
-    - name: Votes, and has caught up
+    - name: Wait until the member has caught up
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
         timeout: 300
 
-- name: Agents, a few at a time
+- name: Restart agents in batches
   hosts: agents
   serial: "25%"
   any_errors_fatal: true
   tasks:
-    - name: Restart
+    - name: Restart the service
       service:
         name: "{{ layout.service }}"
         state: restarted
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120

@@ -1,11 +1,11 @@
-# What `k3sup-rs restore` and `recover` make sure of on the server that is reset, while it is fenced and stopped: that it has what a
-# reset needs, also when it never was a server. All else they do themselves, step by step (docs/operations/restore.md), and `site.yml`
-# brings up the rest.
+# The part of `k3sup-rs restore` and `recover` that prepares the server to be reset while it is fenced and stopped. It
+# installs what a reset needs, even if the host has never been a server. The commands perform the other steps themselves
+# (docs/operations/restore.md), and `site.yml` brings up the remaining nodes.
 
-- name: The server that is restored first
+- name: Prepare the first server for the restore
   hosts: servers
   tasks:
-    - name: Directories
+    - name: Create the directories
       file:
         path: "{{ item }}"
         state: directory
@@ -14,43 +14,43 @@
         - "{{ layout.config_dir }}"
         - "{{ layout.config_dir }}/config.yaml.d"
         - "{{ layout.data_dir }}"
-    - name: Binary
+    - name: Install the binary
       binary:
         path: "{{ layout.binary }}"
-    - name: Configuration
+    - name: Write the configuration
       template:
         src: server.yaml.j2
         dest: "{{ layout.config_file }}"
         mode: "0600"
-    - name: Names of the load balancers, for the certificate
+    - name: Write the load balancer TLS SANs
       template:
         src: loadbalancer.yaml.j2
         dest: "{{ layout.config_dir }}/config.yaml.d/loadbalancer.yaml"
         mode: "0600"
       when: entry_names
-    - name: Token
+    - name: Write the token file
       copy:
         content: "{{ cluster.token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
-    - name: Token for agents alone
+    - name: Write the agent token
       copy:
         content: "{{ agent_token }}\n"
         dest: "{{ layout.config_dir }}/agent-token"
         mode: "0600"
       when: agent_token is defined
-    - name: Service unit
+    - name: Write the service unit
       template:
         src: "server.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
         dest: "{{ layout.unit_file }}"
         mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
-    - name: The service's environment
+    - name: Write the service environment
       template:
         src: env.j2
         dest: "{{ layout.env_file }}"
         mode: "0600"
       no_log: true
-    - name: The service manager knows the unit
+    - name: Reload the service manager
       service:
         name: "{{ layout.service }}"
         daemon_reload: true

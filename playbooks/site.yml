@@ -1,49 +1,53 @@
-# What `k3sup-rs up` does: every server and agent of the inventory becomes a ready node of one cluster.
+# Implements `k3sup-rs up`: makes every server and agent in the inventory a ready node of one cluster.
 #
-# Variables that the run gives each host, beside the inventory's:
-#   layout      paths of the distribution: binary, config_dir, config_file, token_file, data_dir, unit_dir, unit_file, env_file,
-#               service
-#   node_ip     the host's address in the cluster
-#   role        server or agent
-#   bootstrap   what the servers' disks and live members say this server must do: action (none, start, init, join, rejoin, absent),
-#               via and server_url (the server to enter through), remove (members that this server was before)
-#   peers       URLs of the other servers, in the inventory's order
-#   servers     all servers: name, address, and the supervisor's port
+# Each host gets these variables in addition to those of the inventory:
+#   layout          the distribution's paths: binary, config_dir, config_file, token_file, data_dir, unit_dir,
+#                   unit_file, env_file, service
+#   node_ip         the host's address in the cluster
+#   role            server or agent
+#   bootstrap       what this server must do, derived from the servers' disks and the live members: action (none,
+#                   start, init, join, rejoin, absent), via and server_url (the server to join through), remove
+#                   (this server's stale members)
+#   peers           the URLs of the other servers, in inventory order
+#   servers         all servers: name, address and supervisor port
 #   loadbalancers   all load balancers: name and address
-#   entry_address, entry_url, entry_names   how clients reach the cluster through a load balancer; none without one
-#   node        ready: this host's node runs and is ready; supervisor: where it is asked on the host itself, address:port
-#   cluster     name, token (a secret: the full K10… form as soon as there is a CA, the bare secret before that), agent_token (the one for
-#               agents, in the same forms: the variable agent_token, or without it the cluster's)
-#   run         stamp: when the run began, for names of what is set aside
+#   entry_address, entry_url, entry_names
+#                   the cluster's endpoint behind a load balancer; none if there is no load balancer
+#   node            ready (whether this host's node is running and ready), supervisor (its address:port as seen
+#                   from the host itself)
+#   cluster         name, token (secret; in the full K10… form once there is a CA, the bare secret before that),
+#                   agent_token (in the same forms; the variable agent_token if set, otherwise the cluster token)
+#   run             stamp (the start time of the run, used in the names of backups)
 
-- name: Firewalls let the nodes reach each other
+- name: Configure the firewalls
   hosts: servers:agents
   tasks:
-    - name: Firewall
+    - name: Open the firewall ports
       import_tasks: firewall.yml
       when: openings is defined
 
-- name: Start the servers that have the cluster's data, together
+- name: Start the existing servers in parallel
   hosts: servers
   tasks:
-    - name: Start
+    - name: Start the service
       service:
         name: "{{ layout.service }}"
         state: started
       when: bootstrap.action == 'start'
 
-- name: Servers, one after another
+- name: Set up the servers, one at a time
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    # It is started again and again: with some of its settings in place it would found a cluster of its own, or join too early.
-    - name: Stop what runs without its data
+    # The service manager keeps restarting the node. With a partial configuration, it would create a separate cluster or
+    # join too early.
+    - name: Stop a server that has no cluster data
       service:
         name: "{{ layout.service }}"
         state: stopped
       when: bootstrap.action in ['init', 'join', 'rejoin']
-    - name: Directories
+    - name: Create the directories
       file:
         path: "{{ item }}"
         state: directory
@@ -52,23 +56,23 @@
         - "{{ layout.config_dir }}"
         - "{{ layout.config_dir }}/config.yaml.d"
         - "{{ layout.data_dir }}"
-    - name: Directory of snapshots
+    - name: Create the snapshot directory
       file:
         path: "{{ config['etcd-snapshot-dir'] }}"
         state: directory
         mode: "0700"
       when: config is defined and config['etcd-snapshot-dir'] is defined
-    - name: Binary
+    - name: Install the binary
       binary:
         path: "{{ layout.binary }}"
       notify: restart the node
-    - name: Configuration
+    - name: Write the configuration
       template:
         src: server.yaml.j2
         dest: "{{ layout.config_file }}"
         mode: "0600"
       notify: restart the node
-    - name: S3 for snapshots
+    - name: Write the S3 snapshot configuration
       template:
         src: snapshot-s3.yaml.j2
         dest: "{{ layout.config_dir }}/config.yaml.d/snapshot-s3.yaml"
@@ -76,45 +80,45 @@
       no_log: true
       when: snapshot is defined and snapshot.s3 is defined
       notify: restart the node
-    - name: No S3 for snapshots when there is none
+    - name: Remove the unused S3 configuration
       file:
         path: "{{ layout.config_dir }}/config.yaml.d/snapshot-s3.yaml"
         state: absent
       when: snapshot is not defined or snapshot.s3 is not defined
       notify: restart the node
-    - name: Names of the load balancers, for the certificate
+    - name: Write the load balancer TLS SANs
       template:
         src: loadbalancer.yaml.j2
         dest: "{{ layout.config_dir }}/config.yaml.d/loadbalancer.yaml"
         mode: "0600"
       when: entry_names
       notify: restart the node
-    - name: No names of load balancers when there is none
+    - name: Remove unused load balancer TLS SANs
       file:
         path: "{{ layout.config_dir }}/config.yaml.d/loadbalancer.yaml"
         state: absent
       when: not entry_names
       notify: restart the node
-    - name: Token for agents alone
+    - name: Write the agent token
       copy:
         content: "{{ agent_token }}\n"
         dest: "{{ layout.config_dir }}/agent-token"
         mode: "0600"
       when: agent_token is defined
       notify: restart the node
-    - name: No token for agents alone when there is none
+    - name: Remove the unused agent token
       file:
         path: "{{ layout.config_dir }}/agent-token"
         state: absent
       when: agent_token is not defined
       notify: restart the node
-    - name: Service unit
+    - name: Write the service unit
       template:
         src: "server.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
         dest: "{{ layout.unit_file }}"
         mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
       notify: restart the node
-    - name: The service's environment
+    - name: Write the service environment
       template:
         src: env.j2
         dest: "{{ layout.env_file }}"
@@ -122,28 +126,28 @@
       no_log: true
       notify: restart the node
 
-    - name: Enter the cluster
+    - name: Create or join the cluster
       when: bootstrap.action in ['init', 'join', 'rejoin']
       block:
-        - name: Token
+        - name: Write the token file
           copy:
             content: "{{ cluster.token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
-        - name: How to enter
+        - name: Write the join configuration
           template:
             src: bootstrap.yaml.j2
             dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
             mode: "0600"
           vars:
             enter: true
-        - name: Remove the member that this server was before its disk was lost
+        - name: Remove this server's stale member
           member:
             state: absent
             ids: "{{ bootstrap.remove }}"
           delegate_to: "{{ bootstrap.via }}"
           when: bootstrap.remove
-        - name: Set the removed member's data aside
+        - name: Back up the removed member's data
           command:
             argv:
               - mv
@@ -152,23 +156,25 @@
             removes: "{{ layout.data_dir }}/server/db"
           when: bootstrap.action == 'rejoin'
 
-    # Everything is in place. A node that does not run is started; one that ran before with an older binary or configuration is restarted.
-    - name: Service runs
+    # A stopped node is started here. A node that was already running with an older binary or configuration is restarted
+    # by the handlers.
+    - name: Start the service
       service:
         name: "{{ layout.service }}"
         state: started
       register: started
     - name: Restart if something changed
       meta: flush_handlers
-    - name: Service runs after a boot
+    - name: Enable the service
       service:
         name: "{{ layout.service }}"
         enabled: true
-    - name: Ready, as a voter
+    - name: Wait until the server is a ready voter
       ready:
         timeout: 120
-    # From here on the data on disk decides. Should the disk be lost, the node must join, never found a second cluster.
-    - name: How to come back
+    # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
+    # a second cluster.
+    - name: Write the rejoin configuration
       template:
         src: bootstrap.yaml.j2
         dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
@@ -182,38 +188,38 @@
         name: "{{ layout.service }}"
         state: restarted
       when: not started.changed
-    - name: Ready again
+    - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: 120
       when: not started.changed
 
-# docs/loadbalancers.md says which variables there are.
-- name: Load balancers, one after another
+# docs/loadbalancers.md lists the variables.
+- name: Set up the load balancers, one at a time
   hosts: loadbalancers
   serial: 1
   vars:
-    # A lab host's own directory; nothing elsewhere.
+    # This is the root directory of a lab host, and empty on other hosts.
     root: "{{ ansible_facts.lab_root | default('', true) }}"
     marks: "{{ root }}/var/lib/k3sup-rs"
   tasks:
-    - name: Directory of marks
+    - name: Create the marker directory
       file:
         path: "{{ marks }}"
         state: directory
         mode: "0755"
-    - name: HAProxy
+    - name: Set up HAProxy
       import_tasks: loadbalancer-haproxy.yml
       when: loadbalancer | default('haproxy') == 'haproxy'
-    - name: nginx
+    - name: Set up nginx
       import_tasks: loadbalancer-nginx.yml
       when: loadbalancer | default('haproxy') == 'nginx'
-    - name: keepalived
+    - name: Set up keepalived
       import_tasks: loadbalancer-keepalived.yml
       when: loadbalancer_vip is defined
-    - name: Reload what changed
+    - name: Reload the changed services
       meta: flush_handlers
-    - name: It accepts connections
+    - name: Wait for the load balancer ports
       wait_for:
         host: "{{ node_ip }}"
         port: "{{ item }}"
@@ -240,10 +246,10 @@
         name: keepalived
         state: reloaded
 
-- name: Agents
+- name: Set up the agents
   hosts: agents
   tasks:
-    - name: Directories
+    - name: Create the directories
       file:
         path: "{{ item }}"
         state: directory
@@ -252,23 +258,23 @@
         - "{{ layout.config_dir }}"
         - "{{ layout.config_dir }}/config.yaml.d"
         - "{{ layout.data_dir }}"
-    - name: Binary
+    - name: Install the binary
       binary:
         path: "{{ layout.binary }}"
       notify: restart the node
-    - name: Token
+    - name: Write the token file
       copy:
         content: "{{ cluster.agent_token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
-    - name: Configuration
+    - name: Write the configuration
       template:
         src: agent.yaml.j2
         dest: "{{ layout.config_file }}"
         mode: "0600"
       notify: restart the node
-    # A registered agent knows all servers; which one it met first does not matter any more.
-    - name: Where to register
+    # A registered agent knows all servers, so the URL that it first registered with no longer matters.
+    - name: Write the server URL
       template:
         src: bootstrap.yaml.j2
         dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
@@ -276,32 +282,33 @@
       vars:
         enter: true
       when: not node.ready
-    - name: Service unit
+    - name: Write the service unit
       template:
         src: "agent.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
         dest: "{{ layout.unit_file }}"
         mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
       notify: restart the node
-    - name: The service's environment
+    - name: Write the service environment
       template:
         src: env.j2
         dest: "{{ layout.env_file }}"
         mode: "0600"
       no_log: true
       notify: restart the node
-    # Everything is in place. A node that does not run is started; one that ran before with an older binary or configuration is restarted.
-    - name: Service runs
+    # A stopped node is started here. A node that was already running with an older binary or configuration is restarted
+    # by the handlers.
+    - name: Start the service
       service:
         name: "{{ layout.service }}"
         state: started
       register: started
     - name: Restart if something changed
       meta: flush_handlers
-    - name: Service runs after a boot
+    - name: Enable the service
       service:
         name: "{{ layout.service }}"
         enabled: true
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 120
   handlers:
@@ -311,7 +318,7 @@
         name: "{{ layout.service }}"
         state: restarted
       when: not started.changed
-    - name: Ready again
+    - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: 120

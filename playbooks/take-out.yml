@@ -1,11 +1,11 @@
-# Takes the member of `leaving_node` out of the cluster, through a server that stays.
+# Removes the member of `leaving_node` from the cluster, through a server that remains.
 
-- name: A server that stays answers
+- name: Require another ready server
   assert:
     quiet: true
     that: doors | difference([leaving_host]) | length > 0
     fail_msg: no other server is ready; nothing was changed
-- name: Its member leaves
+- name: Remove the etcd member
   member:
     state: absent
     node: "{{ leaving_node }}"

@@ -1,26 +1,27 @@
-# What `k3sup-rs token rotate` does: `cluster.token` is the new token. With the first server the old one ends for the whole cluster; the
-# other servers look after their own files. A registered agent needs no token; its file is for the day it has to register again.
+# Implements `k3sup-rs token rotate`. `cluster.token` is the new token. The first server invalidates the old token for
+# the whole cluster, and the other servers update their own files. A registered agent needs no token, but its file is
+# updated in case it has to register again.
 
-- name: Servers, one after another
+- name: Rotate the token on servers, one at a time
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Take the new token
+    - name: Rotate the token
       command:
         argv: ["{{ layout.binary }}", token, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
         stdin: "{{ cluster.token }}"
       no_log: true
-    - name: Token file
+    - name: Write the token file
       copy:
         content: "{{ cluster.token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
 
-- name: Agents
+- name: Update the token on agents
   hosts: agents
   tasks:
-    - name: Token file
+    - name: Write the token file
       copy:
         content: "{{ cluster.agent_token }}\n"
         dest: "{{ layout.token_file }}"

@@ -1,18 +1,18 @@
-# Another binary for a host's node. `…/k3sup-rs.upgrading` is there while it is under way: then `…/k3sup-rs.previous` is the binary to go
-# back to, and the node may run either of the two.
+# Upgrades the binary of the host's node. The marker `…/k3sup-rs.upgrading` exists while the upgrade is in progress.
+# During that time, `…/k3sup-rs.previous` is the binary to roll back to, and the node may be running either binary.
 
-- name: Is an upgrade under way
+- name: Look for an unfinished upgrade
   stat:
     path: "{{ layout.binary }}.upgrading"
     get_checksum: false
   register: under_way
-- name: This program is another
+- name: Compare the installed binary with this one
   binary:
     path: "{{ layout.binary }}"
   check_mode: true
   register: own
   when: upgrade_to is not defined
-- name: The given binary is another
+- name: Compare the installed and the given binary
   copy:
     src: "{{ upgrade_to }}"
     dest: "{{ layout.binary }}"
@@ -20,13 +20,13 @@
   check_mode: true
   register: given
   when: upgrade_to is defined
-- name: The others can do without it
+- name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 120
   when: role == 'server' and (own.changed or given.changed or under_way.stat.exists)
-- name: Another leads
+- name: Transfer leadership
   member:
     state: follower
     node: "{{ inventory_hostname }}"
@@ -34,7 +34,8 @@
 - name: Install the new binary
   when: own.changed or given.changed or under_way.stat.exists
   block:
-    # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was abandoned.
+    # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was
+    # abandoned.
     - name: Keep the previous binary
       copy:
         remote_src: true
@@ -68,7 +69,8 @@
     - name: Record the failed step
       set_fact:
         upgrade_failure: >-
-          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; its binary was neither replaced nor restarted
+          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; its binary was neither replaced
+          nor restarted
     - name: Remove this run's upgrade marker
       file:
         path: "{{ layout.binary }}.upgrading"
@@ -77,15 +79,15 @@
 - name: Start the new binary
   when: binary_installed is defined
   block:
-    - name: Restart
+    - name: Restart the service
       service:
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ upgrade_timeout | default(120) }}"
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: "{{ upgrade_timeout | default(120) }}"
-    - name: Votes, and has caught up
+    - name: Wait until the member has caught up
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
@@ -94,10 +96,12 @@
   rescue:
     - name: Record the failed step
       set_fact:
-        upgrade_failure: '{{ inventory_hostname }} does not come up with the new binary (the step "{{ ansible_failed_task.name }}" failed)'
+        upgrade_failure: >-
+          {{ inventory_hostname }} does not come up with the new binary (the step "{{ ansible_failed_task.name }}"
+          failed)
     - name: Roll back
       block:
-        - name: Put the previous binary back
+        - name: Restore the previous binary
           copy:
             remote_src: true
             src: "{{ layout.binary }}.previous"
@@ -108,7 +112,7 @@
             name: "{{ layout.service }}"
             state: restarted
             timeout: "{{ [upgrade_timeout | default(120) | int, 120] | max }}"
-        - name: Ready with the previous binary
+        - name: Wait until the rolled-back node is ready
           ready:
             timeout: "{{ [upgrade_timeout | default(120) | int, 120] | max }}"
         - name: Remove the upgrade marker
@@ -122,15 +126,15 @@
         - name: Record the failed rollback
           set_fact:
             upgrade_failure: >-
-              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause and run the same
-              command again
+              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause
+              and run the same command again
 - name: Mark the upgrade as finished
   file:
     path: "{{ layout.binary }}.upgrading"
     state: absent
   when: binary_installed is defined and upgrade_failure is not defined
 # This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
-- name: The upgrade failed
+- name: Report the failed upgrade
   fail:
     msg: "{{ upgrade_failure }}. No further node was upgraded"
   when: upgrade_failure is defined

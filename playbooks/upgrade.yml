@@ -1,10 +1,10 @@
-# What `k3sup-rs upgrade` does: another binary on every host, servers one at a time behind gates, then agents in batches. Nodes that
-# have it already are left alone, so a run that died goes on where it was.
+# Implements `k3sup-rs upgrade`: upgrades servers one at a time with quorum checks, then agents in batches. Nodes that
+# already have the new binary are skipped, so an interrupted run resumes where it stopped.
 #
-# Beside the variables of site.yml:
-#   upgrade_to   the binary, a file on this machine; without it, this very program
+# Variables, in addition to those of site.yml:
+#   upgrade_to   the new binary, a file on the control node; defaults to the running k3sup-rs
 
-- name: Servers, one after another, the leader last
+- name: Upgrade servers one at a time, leader last
   hosts: servers
   order: rolling
   serial: 1
@@ -13,7 +13,7 @@
     - name: Upgrade the node
       import_tasks: upgrade-node.yml
 
-- name: Agents, a few at a time
+- name: Upgrade agents in batches
   hosts: agents
   serial: "25%"
   any_errors_fatal: true

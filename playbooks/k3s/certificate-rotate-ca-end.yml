@@ -1,14 +1,14 @@
-# The end of `k3sup-rs certificate rotate-ca` with K3s: all nodes run with the new CAs.
+# Last step of `k3sup-rs certificate rotate-ca` for K3s. It runs once all nodes use the new CAs.
 
-- name: All nodes
+- name: Finish the CA rotation on all nodes
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
-    - name: Token that names the new CA
+    - name: Write the token with the new CA hash
       import_tasks: k3s/token-file.yml
       vars:
         node_token: "{{ cluster.token if role == 'server' else cluster.agent_token }}"
-    - name: No second copy of the keys
+    - name: Remove the staged CA keys
       file:
         path: "{{ layout.data_dir }}/server/k3sup-next-ca"
         state: absent

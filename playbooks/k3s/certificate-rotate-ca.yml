@@ -1,64 +1,67 @@
-# What `k3sup-rs certificate rotate-ca` does with K3s before it restarts all nodes. The new CAs stay in their directory until the end, so that
-# a run that was cut off goes on with the same ones. The tasks with the tag `ask` are run by themselves first.
+# The part of `k3sup-rs certificate rotate-ca` for K3s that precedes the restart of all nodes. The new CAs stay in their
+# staging directory until the end, so an interrupted run resumes with the same CAs. The tasks tagged `ask` are first run
+# on their own, as a preflight check.
 
-# In the order of the restarts: that one server after another can be spared is looked at now, too.
-- name: What K3s can do
+# `order: rolling` also checks, before anything changes, that the servers can be restarted one at a time.
+- name: Check that K3s supports the rotation
   hosts: servers
   order: rolling
   any_errors_fatal: true
   tags: [ask]
   tasks:
-    - name: Agents
+    - name: Check the agent token
       import_tasks: k3s/token-of-agents.yml
-    - name: Ask its command line
+    - name: Check that K3s has the command
       command:
         argv: ["{{ layout.binary }}", certificate, rotate-ca, --help]
       changed_when: false
       failed_when: false
       check_mode: false
       register: k3s_help
-    - name: An old K3s keeps its CAs
+    - name: Refuse a K3s that cannot rotate CAs
       fail:
-        msg: "K3s on this server has no `k3s certificate rotate-ca`. Nothing was touched. Upgrade first: k3sup-rs upgrade"
+        msg: >-
+          K3s on this server has no `k3s certificate rotate-ca`. Nothing was changed. Upgrade first: k3sup-rs upgrade
       when: "'--path' not in k3s_help.stdout | default('')"
     - name: Check the K3s version
       import_tasks: k3s/bootstrap-source.yml
-    # The releases of September 2024 drop the cluster's passwords from the datastore (k3s pkg/server/cert.go, `defaultBootstrap`).
+    # The releases of September 2024 drop the cluster's passwords from the datastore (k3s pkg/server/cert.go,
+    # `defaultBootstrap`).
     - name: Refuse a K3s whose rotation is broken
       fail:
         msg: >-
-          {{ inventory_hostname }} has {{ k3s_version_output.stdout.splitlines()[0] }}, whose `certificate rotate-ca` keeps servers from
-          starting. Nothing was changed. Upgrade to a later patch release first: k3sup-rs upgrade
+          {{ inventory_hostname }} has {{ k3s_version_output.stdout.splitlines()[0] }}, whose `certificate rotate-ca`
+          keeps servers from starting. Nothing was changed. Upgrade to a later patch release first: k3sup-rs upgrade
       when: k3s_version_output.stdout is search('version v1[.](28[.]14|29[.]9|30[.]5|31[.][01])[+-]')
     - name: Wait for a running re-encryption
       import_tasks: k3s/reencryption-wait.yml
 
-- name: One server
+- name: Prepare the new CAs on one server
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: New CAs
+    - name: Generate the new CAs
       authorities:
         path: "{{ layout.data_dir }}/server/k3sup-next-ca"
         data_dir: "{{ layout.data_dir }}"
       run_once: true
       when: k3s_ca_path is not defined
 
-# A full token names one CA, and until all servers were restarted a node may meet either.
-- name: All nodes, before one of them starts again
+# A full token pins one CA, but until all servers have restarted, a node may be presented with either CA.
+- name: Prepare all nodes for the restarts
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
-    - name: Token that names no CA
+    - name: Write the token without a CA hash
       import_tasks: k3s/token-file.yml
       vars:
         node_token: "{{ (cluster.token if role == 'server' else cluster.agent_token) | regex_replace('^K10[0-9a-f]{64}::[^:]*:', '') }}"
 
-- name: The cluster
+- name: Update the CAs in the datastore
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Take the new CAs
+    - name: Load the new CAs
       command:
         argv:
           - "{{ layout.binary }}"

@@ -1,20 +1,20 @@
-# New certificates for a host's node. It runs again afterwards, also when it keeps the old ones.
+# Rotates the certificates of the host's node. The node is started again even if the rotation fails.
 
-- name: New certificates while it is stopped
+- name: Rotate the certificates while K3s is stopped
   block:
-    - name: Stop
+    - name: Stop the service
       service:
         name: "{{ layout.service }}"
         state: stopped
-    - name: New certificates at the next start
+    - name: Rotate the certificates
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}"]
   always:
-    - name: Start
+    - name: Start the service
       service:
         name: "{{ layout.service }}"
         state: started
         timeout: "{{ k3s_start_timeout | default(300) }}"
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 300

@@ -1,53 +1,54 @@
-# What `k3sup-rs certificate rotate` does with K3s: its own `k3s certificate rotate` wants a node that is stopped, so one server after
-# another, behind gates and the leader last, then each agent, is stopped and started.
+# Implements `k3sup-rs certificate rotate` for K3s. `k3s certificate rotate` requires a stopped node, so each node is
+# stopped and started in turn: first the servers, with quorum checks and the leader last, then the agents.
 
-- name: What K3s can do
+- name: Check that K3s supports the rotation
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
-    - name: Ask its command line
+    - name: Check that K3s has the command
       command:
         argv: ["{{ layout.binary }}", certificate, rotate, --help]
       changed_when: false
       failed_when: false
       check_mode: false
       register: k3s_help
-    - name: An old K3s has no such command
+    - name: Refuse a K3s that cannot rotate certificates
       fail:
         msg: >-
-          K3s on this host has no `k3s certificate rotate`: it came in December 2021. Nothing was touched. Upgrade first: k3sup-rs upgrade.
-          Or run k3sup-rs restart: a start makes anew what has less than 90 days left.
+          K3s on this host has no `k3s certificate rotate`, which was added in December 2021. Nothing was changed.
+          Upgrade first: k3sup-rs upgrade. Or run k3sup-rs restart: K3s renews certificates that expire within 90 days
+          when it starts.
       when: k3s_help.rc != 0
     - name: Wait for a running re-encryption
       import_tasks: k3s/reencryption-wait.yml
 
-- name: Servers, one after another, the leader last
+- name: Rotate server certificates, leader last
   hosts: servers
   order: rolling
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: The others can do without it
+    - name: Check quorum without this server
       member:
         state: spare
         node: "{{ inventory_hostname }}"
         timeout: 300
-    - name: Another leads
+    - name: Transfer leadership
       member:
         state: follower
         node: "{{ inventory_hostname }}"
-    - name: Rotate
+    - name: Rotate the node's certificates
       import_tasks: k3s/certificate-rotate-node.yml
-    - name: Votes, and has caught up
+    - name: Wait until the member has caught up
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
         timeout: 300
 
-- name: Agents, one after another
+- name: Rotate agent certificates, one at a time
   hosts: agents
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Rotate
+    - name: Rotate the node's certificates
       import_tasks: k3s/certificate-rotate-node.yml

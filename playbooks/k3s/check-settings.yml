@@ -45,7 +45,8 @@
         - name: Refuse settings that K3s lacks
           fail:
             msg: >-
-              {{ k3s_probed }} on {{ inventory_hostname }} has no {{ role }} setting `{{ k3s_lacks | join('`, `') }}`. Its configuration was
-              not changed and it was not restarted. Correct `config` in the inventory{{ ', set it for the servers only,' if role == 'agent' else '' }}
-              or use a K3s that has the setting. `-e k3s_check_settings=false` skips this check.
+              {{ k3s_probed }} on {{ inventory_hostname }} has no {{ role }} setting `{{ k3s_lacks | join('`, `') }}`.
+              Its configuration was not changed and it was not restarted. Correct `config` in the
+              inventory{{ ', set it for the servers only,' if role == 'agent' else '' }} or use a K3s that has the
+              setting. `-e k3s_check_settings=false` skips this check.
           when: not k3s_skips_them

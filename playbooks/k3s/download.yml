@@ -1,12 +1,12 @@
-# A release of K3s, downloaded by the host and verified, beside the binary that runs.
+# Downloads a K3s release on the host, verifies its checksum, and stores it next to the running binary.
 
-# A check downloads nothing.
-- name: Is the release there already
+# With `--check` nothing is downloaded, so callers need to know whether the file exists.
+- name: Look for the downloaded release
   stat:
     path: "{{ layout.binary }}-{{ k3s_source.version }}"
     get_checksum: false
   register: release
-- name: Download
+- name: Download and verify K3s
   shell:
     cmd: |
       set -eu

@@ -1,6 +1,8 @@
-# Drains the host's node. A refused drain leaves the node cordoned, so callers import k3s/uncordon.yml afterwards, also on failure.
+# Drains the host's node. A refused drain leaves the node cordoned, so callers import k3s/uncordon.yml afterwards, also
+# on failure.
 #
-# The marker records that the cordon is ours and not the operator's. It is on the host, so that it outlives a killed run.
+# The marker records that the cordon is ours and not the operator's. It is on the host, so that it outlives a killed
+# run.
 
 - name: Read the node's cordon state
   command:

@@ -1,11 +1,11 @@
-# The cluster forgets the node `leaving_node`: its object, and the password of its name. Runs at a server that stays.
+# Deletes the Node object and the node password of `leaving_node`. Runs on a server that remains in the cluster.
 
-- name: Its node
+- name: Delete the node
   command:
     argv: ["{{ layout.binary }}", kubectl, --cache-dir=/dev/null, --kubeconfig, "{{ layout.config_dir }}/k3s.yaml", delete, node, "{{ leaving_node }}", --ignore-not-found]
   register: node_gone
   changed_when: "'deleted' in node_gone.stdout"
-- name: The password of its name
+- name: Delete the node password Secret
   command:
     argv:
       - "{{ layout.binary }}"

@@ -1,12 +1,13 @@
-# A cluster keeps a password for each node's name. A host that was installed anew has another one and would be turned away.
-# `bootstrap.api` is a server whose API answers by then; a cluster that has none yet knows no passwords either.
+# K3s stores a password for each node name. A reinstalled host has a different password and would be rejected, so the
+# stored one is deleted. `bootstrap.api` is a server whose API is available by then. A cluster without such a server has
+# no stored passwords yet.
 
-- name: Does the host have its node's password
+- name: Look for the node password
   stat:
     path: "{{ ansible_facts.lab_root or '' }}/etc/rancher/node/password"
     get_checksum: false
   register: password
-- name: Forget the password of the node that was here before
+- name: Delete the previous node's password Secret
   command:
     argv:
       - "{{ hostvars[bootstrap.api].layout.binary }}"

@@ -1,12 +1,12 @@
 # Image archives for hosts without a registry. K3s imports them when it starts.
 
-- name: Directory of images
+- name: Create the image directory
   file:
     path: "{{ layout.data_dir }}/agent/images"
     state: directory
     mode: "0755"
   when: k3s_source.images | length > 0
-- name: Images for hosts without a registry
+- name: Copy the air-gap images
   copy:
     src: "{{ item }}"
     dest: "{{ layout.data_dir }}/agent/images/{{ item | basename }}"

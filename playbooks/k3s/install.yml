@@ -1,7 +1,7 @@
-# Everything of K3s that a node has on its host before it starts, as K3s's own installer puts it. Where that installer was already, only what
-# the inventory asks for is done.
+# Installs the files that a node needs before it starts, in the same layout as the K3s installer. On a host that the K3s
+# installer has set up, only the changes that the inventory asks for are made.
 
-- name: Directories
+- name: Create the directories
   file:
     path: "{{ item }}"
     state: directory
@@ -11,27 +11,27 @@
     - "{{ layout.config_dir }}/config.yaml.d"
     - "{{ layout.data_dir }}"
   when: not k3s_kept
-- name: Directory of binaries
+- name: Create the binary directory
   file:
     path: "{{ layout.bin_dir }}"
     state: directory
 
-- name: SELinux
+- name: Set up SELinux
   import_tasks: k3s/selinux.yml
   when: ansible_selinux.status == 'enabled' and ansible_os_family == 'RedHat' and k3s_selinux | default(true) | bool
-- name: Binary
+- name: Install the binary
   copy:
     src: "{{ k3s_source.binary }}"
     dest: "{{ layout.binary }}"
     mode: "0755"
   notify: restart the node
   when: k3s_source.binary | length > 0
-- name: Binary, downloaded by the host
+- name: Install the binary from a download
   when: k3s_source.url | length > 0
   block:
     - name: Download a release
       import_tasks: k3s/download.yml
-    - name: Put it in place
+    - name: Install the downloaded binary
       copy:
         remote_src: true
         src: "{{ layout.binary }}-{{ k3s_source.version }}"
@@ -39,31 +39,31 @@
         mode: "0755"
       notify: restart the node
       when: release.stat.exists or not ansible_check_mode
-    - name: Put it in place
+    - name: Install the downloaded binary
       debug:
-        msg: what a run downloads
+        msg: a run without --check downloads and installs this release
       changed_when: true
       notify: restart the node
       when: ansible_check_mode and not release.stat.exists
 
-- name: Images
+- name: Install the air-gap images
   import_tasks: k3s/images.yml
-- name: Private registries
+- name: Write the registry configuration
   copy:
     content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_nice_yaml }}"
     dest: "{{ layout.config_dir }}/registries.yaml"
     mode: "{{ omit if k3s_kept else '0600' }}"
   when: k3s_registries is defined
   notify: restart the node
-- name: The kubelet
+- name: Configure the kubelet
   import_tasks: k3s/kubelet.yml
-- name: Directory of manifests
+- name: Create the manifest directory
   file:
     path: "{{ layout.data_dir }}/server/manifests"
     state: directory
     mode: "0700"
   when: role == 'server' and extra_manifests is defined
-- name: Manifests that K3s applies
+- name: Copy the extra manifests
   copy:
     src: "{{ item }}"
     dest: "{{ layout.data_dir }}/server/manifests/{{ item | basename }}"
@@ -71,69 +71,69 @@
   loop: "{{ extra_manifests | default([]) }}"
   when: role == 'server'
 
-- name: What the installer puts beside it
+- name: Install the links and helper scripts
   when: not k3s_kept
   block:
-    - name: What is where the links go
+    - name: Look for kubectl, crictl and ctr
       stat:
         path: "{{ layout.bin_dir }}/{{ item }}"
         get_checksum: false
       loop: [kubectl, crictl, ctr]
       register: commands
-    - name: Links to the commands that K3s brings
+    - name: Link kubectl, crictl and ctr to K3s
       file:
         path: "{{ layout.bin_dir }}/{{ item }}"
         state: link
         src: k3s
-        # In a check of a new host the program is not there.
+        # With `--check` on a new host, the link target does not exist.
         force: true
       loop: [kubectl, crictl, ctr]
       loop_control:
         index_var: at
-      # A command of the host's own is left alone.
+      # A command that is installed separately is not replaced.
       when: not commands.results[at].stat.exists or commands.results[at].stat.islnk
-    - name: Script that ends everything
+    - name: Install the killall script
       template:
         src: k3s/killall.sh.j2
         dest: "{{ layout.bin_dir }}/k3s-killall.sh"
         mode: "0755"
-    - name: Script that removes everything
+    - name: Install the uninstall script
       template:
         src: k3s/uninstall.sh.j2
         dest: "{{ layout.bin_dir }}/{{ layout.service }}-uninstall.sh"
         mode: "0755"
 
-- name: Service of systemd
+- name: Install the systemd service
   when: not k3s_kept and ansible_facts.service_mgr != 'openrc'
   block:
-    - name: Environment
+    - name: Write the service environment
       template:
         src: k3s/service.env.j2
         dest: "{{ layout.unit_dir }}/{{ layout.service }}.service.env"
         mode: "0600"
       notify: restart the node
-    - name: Service unit
+    - name: Write the service unit
       template:
         src: k3s/k3s.service.j2
         dest: "{{ layout.unit_dir }}/{{ layout.service }}.service"
         mode: "0644"
       notify: restart the node
-- name: Service for OpenRC
+- name: Install the OpenRC service
   when: not k3s_kept and ansible_facts.service_mgr == 'openrc'
   block:
-    - name: Environment for OpenRC
+    - name: Write the OpenRC environment
       template:
         src: k3s/service.env.j2
         dest: "{{ layout.config_dir }}/{{ layout.service }}.env"
         mode: "0600"
       notify: restart the node
-    - name: Service script
+    - name: Write the service script
       template:
         src: k3s/k3s.openrc.j2
         dest: "/etc/init.d/{{ layout.service }}"
         mode: "0755"
       notify: restart the node
-    - name: Rotation of its log
+    - name: Configure log rotation
       template:
         src: k3s/logrotate.j2
         dest: "/etc/logrotate.d/{{ layout.service }}"

@@ -1,32 +1,33 @@
-# A K3s that somebody else installed: its unit, its flags and its files stay as they are. What the inventory says and is not so yet goes into a
-# file beside them, which K3s reads last. A flag that says otherwise would win, so it is taken off the command line.
+# Configures an adopted K3s, that is, one that k3sup-rs did not install. Its unit, flags and files are preserved.
+# Inventory settings that differ from them go into a drop-in file that K3s reads last. A conflicting flag would take
+# precedence over that file, so it is removed from the command line.
 
-- name: Directory of settings
+- name: Create the drop-in directory
   file:
     path: "{{ layout.config_file }}.d"
     state: directory
     mode: "0755"
   when: k3s_changes | length > 0
-- name: Settings that are not so yet
+- name: Write the setting overrides
   copy:
     content: "# Written by k3sup-rs: what the inventory says and the files of this K3s do not.\n{{ k3s_changes | to_nice_yaml }}"
     dest: "{{ layout.config_file }}.d/zz-k3sup-rs.yaml"
     mode: "0600"
   when: k3s_changes | length > 0
   notify: restart the node
-- name: No such settings
+- name: Remove unused setting overrides
   file:
     path: "{{ layout.config_file }}.d/zz-k3sup-rs.yaml"
     state: absent
   when: k3s_changes | length == 0
   notify: restart the node
-- name: Command line without what they say otherwise
+- name: Remove conflicting command-line flags
   copy:
     content: "{{ k3s_command.text | without_flags(k3s_changes | list) }}"
     dest: "{{ k3s_command.file }}"
   when: k3s_changes | list | intersect(k3s_command.flags) | length > 0
   notify: restart the node
-- name: Environment
+- name: Write the service environment
   copy:
     content: "{{ k3s_environment.text | with_environment(k3s_env) }}"
     dest: "{{ k3s_environment.file }}"

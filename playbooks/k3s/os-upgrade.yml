@@ -1,4 +1,4 @@
-# What `k3sup-rs os upgrade` does with `distribution: k3s`: the same as without.
+# Implements `k3sup-rs os upgrade` for `distribution: k3s`. The steps are the same as for the built-in node.
 
 - import_playbook: reboot.yml
   vars:

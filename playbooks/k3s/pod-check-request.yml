@@ -1,5 +1,5 @@
-# Marks the node for k3s/pod-check.yml before it is started. The marker stays until the check has passed, so that a run after a failed or a
-# killed one checks again.
+# Marks the node for k3s/pod-check.yml before it is started. The marker stays until the check has passed, so that a run
+# after a failed or a killed one checks again.
 
 - name: Request a pod check
   when: not node.ready and pod_check | default(true) | bool and not run.past_fence

@@ -1,5 +1,5 @@
-# A node is Ready even if its runtime cannot start a single pod. This probes the nodes that were started or restarted, and those where a
-# pod is stuck without a sandbox. On a healthy cluster with nothing to change it creates nothing.
+# A node is Ready even if its runtime cannot start a single pod. This probes the nodes that were started or restarted,
+# and those where a pod is stuck without a sandbox. On a healthy cluster with nothing to change it creates nothing.
 
 - name: Look for a scheduled pod check
   stat:
@@ -18,11 +18,11 @@
   run_once: true
   delegate_to: "{{ pod_check_servers | first }}"
   register: pod_probes
-- name: Pods can start
+- name: Check that pods can start
   fail:
     msg: >-
-      no pod can start on node {{ node_name }}: {{ pod_probes.failures[node_name] }}. Fix that and run `k3sup-rs up` again;
-      `-e pod_check=false` skips this check
+      no pod can start on node {{ node_name }}: {{ pod_probes.failures[node_name] }}. Fix that and run `k3sup-rs up`
+      again; `-e pod_check=false` skips this check
   when: node_name in pod_probes.failures
 - name: Report an inconclusive pod check
   debug:

@@ -1,3 +1,4 @@
-# What `k3sup-rs reboot` does with `distribution: k3s`: the same. Agents are drained before and get work again after.
+# Implements `k3sup-rs reboot` for `distribution: k3s`. The steps are the same as for the built-in node, except that
+# agents are drained before the reboot and uncordoned after it.
 
 - import_playbook: reboot.yml

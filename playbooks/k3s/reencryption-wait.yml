@@ -1,5 +1,6 @@
-# Waits until no server is re-encrypting Secrets. K3s does that in the background, so it outlives an interrupted run. A server
-# that is restarted meanwhile abandons the work, and before March 2026 it then holds the only copy of the new key.
+# Waits until no server is re-encrypting Secrets. K3s does that in the background, so it outlives an interrupted run. A
+# server that is restarted meanwhile abandons the work, and before March 2026 it then holds the only copy of the new
+# key.
 
 - name: Look for encryption keys
   stat:
@@ -24,6 +25,7 @@
     - name: Report the unfinished re-encryption
       fail:
         msg: >-
-          K3s on {{ inventory_hostname }} is still re-encrypting Secrets after {{ reencrypt_timeout | default(3600) }} s, so no server was
-          restarted. Its log shows the progress or the error. Do not restart it, and keep server/cred/encryption-config.json. Run this
-          command again to keep waiting; docs/operations/secrets.md says what to do if K3s has given up.
+          K3s on {{ inventory_hostname }} is still re-encrypting Secrets after {{ reencrypt_timeout | default(3600) }}
+          s, so no server was restarted. Its log shows the progress or the error. Do not restart it, and keep
+          server/cred/encryption-config.json. Run this command again to keep waiting; docs/operations/secrets.md says
+          what to do if K3s has given up.

@@ -1,21 +1,21 @@
-# Takes a node out of a cluster that goes on without it, stops it, and removes everything that site.yml put on the host.
+# Removes a node from the remaining cluster, stops it, and deletes everything that site.yml put on the host.
 
-- name: Take the node out of the cluster that goes on
+- name: Remove the node from the remaining cluster
   when: not run.ends_cluster
   block:
-    - name: A server stays
+    - name: Require a remaining server
       fail:
-        msg: no server would be left; to end the cluster, reset all its servers and agents in one run
+        msg: no server would be left; to delete the cluster, reset all its servers and agents in one run
       when: groups.servers | difference(ansible_play_hosts_all) | length == 0
-    - name: Step back
+    - name: Stop the server before its removal
       import_tasks: k3s/step-back.yml
-    - name: Its member
+    - name: Remove the etcd member
       member:
         state: absent
         node: "{{ inventory_hostname }}"
       delegate_to: "{{ groups.servers | difference(ansible_play_hosts) | first }}"
       when: role == 'server'
-    - name: Its node
+    - name: Delete the node
       command:
         argv:
           - "{{ hostvars[item].layout.binary }}"
@@ -30,5 +30,5 @@
       delegate_to: "{{ groups.servers | difference(ansible_play_hosts) | first }}"
       loop: "{{ [groups.servers | difference(ansible_play_hosts) | first] }}"
       when: role == 'agent'
-- name: Off the host
+- name: Uninstall K3s
   import_tasks: k3s/uninstall.yml

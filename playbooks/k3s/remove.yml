@@ -1,10 +1,10 @@
-# What `k3sup-rs remove` does first with `distribution: k3s`; see remove.yml.
+# First part of `k3sup-rs remove` for `distribution: k3s`. See remove.yml.
 
-- name: Out of work
+- name: Drain the node
   hosts: servers
   tasks:
-    # What cannot move ends with the node.
-    - name: Move its work elsewhere
+    # A failed drain is ignored: pods that cannot be evicted are terminated with the node.
+    - name: Drain the node
       command:
         argv:
           - "{{ layout.binary }}"
@@ -24,35 +24,35 @@
         inventory_hostname == (doors | difference([leaving_host]) | first) and leaving_host in groups.all
         and hostvars[leaving_host].node.ready and drain | default(true) | bool
 
-- name: Out of service
+- name: Take the node out of service
   hosts: "{{ leaving_host }}"
   any_errors_fatal: true
   tasks:
-    - name: Step back
+    - name: Stop the server before its removal
       import_tasks: k3s/step-back.yml
 
-- name: Out of the cluster
+- name: Remove the member from the cluster
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Take it out
+    - name: Remove the member
       import_tasks: take-out.yml
 
-- name: Off its host
+- name: Clean up the host
   hosts: "{{ leaving_host }}"
   tasks:
-    - name: The firewall
+    - name: Close the firewall ports
       import_tasks: firewall-close.yml
     - name: Remove K3s
       import_tasks: k3s/uninstall.yml
     - name: Remove the executor
       import_tasks: remove-executor.yml
 
-- name: Out of mind
+- name: Delete the node from the cluster
   hosts: servers
   tasks:
-    - name: Forget it
+    - name: Delete the node through a remaining server
       when: inventory_hostname == (doors | difference([leaving_host]) | first)
       block:
-        - name: Forget the node
+        - name: Delete the node and its password
           import_tasks: k3s/forget-node.yml

@@ -1,53 +1,53 @@
-# What `k3sup-rs replace` does first with `distribution: k3s`; see replace.yml.
+# First part of `k3sup-rs replace` for `distribution: k3s`. See replace.yml.
 
-- name: Out of service
+- name: Take the node out of service
   hosts: "{{ leaving_host }}"
   any_errors_fatal: true
   tasks:
-    - name: Step back
+    - name: Stop the server before its removal
       import_tasks: k3s/step-back.yml
 
-- name: Out of the cluster
+- name: Remove the member from the cluster
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Take it out
+    - name: Remove the member
       import_tasks: take-out.yml
 
-- name: Off its host
+- name: Clean up the host
   hosts: "{{ leaving_host }}"
   tasks:
-    - name: Is there a node
+    - name: Look for the service unit
       stat:
         path: "{{ layout.unit_file }}"
         get_checksum: false
       register: unit
-    - name: Stop it
+    - name: Stop the service
       service:
         name: "{{ layout.service }}"
         state: stopped
         enabled: false
       when: unit.stat.exists
-    - name: End its containers
+    - name: Stop the containers
       command:
         argv: ["{{ layout.bin_dir }}/k3s-killall.sh"]
         removes: "{{ layout.bin_dir }}/k3s-killall.sh"
-    - name: Set its data aside
+    - name: Move the data to a backup directory
       command:
         argv: [mv, "{{ item }}", "{{ item }}-removed-{{ run.stamp }}"]
         removes: "{{ item }}"
       loop: ["{{ layout.data_dir }}/server/db", "{{ layout.data_dir }}/agent"]
-    # The name gets a new password when the node joins anew.
-    - name: Forget the password of the name
+    # The node generates a new password when it rejoins.
+    - name: Remove the node password
       file:
         path: "{{ ansible_facts.lab_root or '' }}/etc/rancher/node/password"
         state: absent
 
-- name: Out of mind
+- name: Delete the node from the cluster
   hosts: servers
   tasks:
-    - name: Forget it
+    - name: Delete the node through a remaining server
       when: inventory_hostname == (doors | difference([leaving_host]) | first)
       block:
-        - name: Forget the node
+        - name: Delete the node and its password
           import_tasks: k3s/forget-node.yml

@@ -1,22 +1,22 @@
-# Restarts a server of K3s's when the others can do without it, and waits until it votes again and has caught up.
-- name: The others can do without it
+# Restarts a K3s server once the cluster has quorum without it, then waits until it is a voter and has caught up.
+- name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 300
-- name: Another leads
+- name: Transfer leadership
   member:
     state: follower
     node: "{{ inventory_hostname }}"
-- name: Restart
+- name: Restart the service
   service:
     name: "{{ layout.service }}"
     state: restarted
     timeout: "{{ k3s_start_timeout | default(300) }}"
-- name: Ready
+- name: Wait until the node is ready
   ready:
     timeout: 300
-- name: Votes, and has caught up
+- name: Wait until the member has caught up
   member:
     state: caught_up
     node: "{{ inventory_hostname }}"

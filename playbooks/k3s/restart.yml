@@ -1,6 +1,7 @@
-# What `k3sup-rs restart` does with `distribution: k3s`: every node is restarted, servers one at a time behind gates, then agents in batches.
+# Implements `k3sup-rs restart` for `distribution: k3s`: restarts servers one at a time with quorum checks, then agents
+# in batches.
 
-- name: Servers, one after another, the leader last
+- name: Restart servers one at a time, leader last
   hosts: servers
   order: rolling
   serial: 1
@@ -8,19 +9,19 @@
   tasks:
     - name: Wait for a running re-encryption
       import_tasks: k3s/reencryption-wait.yml
-    - name: Restart
+    - name: Restart the service
       import_tasks: k3s/restart-server.yml
 
-- name: Agents, a few at a time
+- name: Restart agents in batches
   hosts: agents
   serial: "25%"
   any_errors_fatal: true
   tasks:
-    - name: Restart
+    - name: Restart the service
       service:
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ k3s_start_timeout | default(300) }}"
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 300

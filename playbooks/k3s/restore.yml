@@ -1,31 +1,31 @@
-# What `k3sup-rs restore` makes sure of with `distribution: k3s` on the server that is reset, while it is fenced and stopped: that it has
-# what K3s's cluster-reset needs, also when it never was a server. All else the verb does itself, step by step
-# (docs/operations/restore.md), and `site.yml` brings up the rest.
+# The part of `k3sup-rs restore` for `distribution: k3s` that prepares the server to be reset while it is fenced and
+# stopped. It installs what K3s's cluster-reset needs, even if the host has never been a server. The command performs
+# the other steps itself (docs/operations/restore.md), and `site.yml` brings up the remaining nodes.
 
-- name: The server that is restored first
+- name: Prepare the first server for the restore
   hosts: servers
   tasks:
-    - name: K3s
+    - name: Install K3s
       import_tasks: k3s/install.yml
-    - name: Configuration
+    - name: Write the configuration
       template:
         src: k3s/server.yaml.j2
         dest: "{{ layout.config_file }}"
         mode: "0600"
       when: not k3s_kept
       notify: restart the node
-    - name: Token for agents alone
+    - name: Write the agent token
       copy:
         content: "{{ agent_token }}\n"
         dest: "{{ layout.config_dir }}/agent-token"
         mode: "0600"
       when: agent_token is defined
-    - name: The service manager knows the unit
+    - name: Reload the service manager
       service:
         name: "{{ layout.service }}"
         daemon_reload: true
   handlers:
-    - name: Not now
+    - name: Defer the restart
       listen: restart the node
       debug:
-        msg: it is started later
+        msg: the service is started later in the restore

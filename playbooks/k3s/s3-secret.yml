@@ -1,6 +1,6 @@
-# The settings and keys of S3 in a Secret of the cluster, where K3s looks for them when `snapshot.s3.config_secret` names it; so they are in no
-# file on the hosts, and on no command line. The authority's certificate is in there itself.
-- name: S3's settings and keys
+# Stores the S3 settings and credentials in the Secret named by `snapshot.s3.config_secret`, where K3s reads them. This
+# keeps them out of files on the hosts and off command lines. The Secret holds the CA certificate itself, not its path.
+- name: Store the S3 configuration in a Secret
   no_log: true
   vars:
     given: "{{ snapshot.s3 | dict2items | rejectattr('key', 'equalto', 'config_secret') | items2dict }}"
@@ -16,19 +16,19 @@
       metadata: {name: "{{ snapshot.s3.config_secret }}", namespace: kube-system}
       data: "{{ wanted | from_json }}"
   block:
-    - name: The authority's certificate
+    - name: Read the S3 CA certificate
       slurp:
         src: "{{ snapshot.s3.endpoint_ca }}"
       register: authority
       when: (snapshot.s3.endpoint_ca | default('')) is match('/')
-    - name: What the cluster has
+    - name: Read the S3 Secret
       command:
         argv: ["{{ layout.binary }}", kubectl, --cache-dir=/dev/null, "--kubeconfig={{ layout.config_dir }}/k3s.yaml", get, --filename=-, --ignore-not-found, --output=json]
         stdin: "{{ secret | to_json }}"
       changed_when: false
       check_mode: false
       register: there
-    - name: What it is to have
+    - name: Apply the S3 Secret
       command:
         argv: ["{{ layout.binary }}", kubectl, --cache-dir=/dev/null, "--kubeconfig={{ layout.config_dir }}/k3s.yaml", apply, --filename=-]
         stdin: "{{ secret | to_json }}"

@@ -1,5 +1,6 @@
-# `k3sup-rs secrets-encrypt enable` on a running cluster: one server stores an encryption configuration without a key, all servers are
-# restarted with the setting, and a key rotation then encrypts every Secret. If it is interrupted, run it again.
+# `k3sup-rs secrets-encrypt enable` on a running cluster: one server stores an encryption configuration without a key,
+# all servers are restarted with the setting, and a key rotation then encrypts every Secret. If it is interrupted, run
+# it again.
 
 # `order: rolling` also checks, before anything changes, that the servers can be restarted one at a time.
 - name: Check the cluster
@@ -10,7 +11,8 @@
     - name: Require the setting in the inventory
       fail:
         msg: >-
-          a server that joins later must have the setting. Put `secrets-encryption: true` into `config` of all servers first; nothing was touched
+          `secrets-encryption` is not set in the inventory, and a server that joins later must have the setting. Put
+          `secrets-encryption: true` into `config` of all servers first. Nothing was changed.
       when: not k3s_config['secrets-encryption'] | default(false) | bool
     - name: Inspect the encryption
       import_tasks: k3s/secrets-encrypt-status.yml
@@ -34,11 +36,12 @@
         - name: Refuse to replace existing keys
           fail:
             msg: >-
-              {{ encryption_nodes | selectattr('has_keys') | map(attribute='name') | join(', ') }} has encryption keys, but no API server
-              runs with `secrets-encryption`. Enabling it anew would replace keys that Secrets may be encrypted with. Nothing was
-              changed. To use these keys again: k3sup-rs up
+              {{ encryption_nodes | selectattr('has_keys') | map(attribute='name') | join(', ') }} has encryption keys,
+              but no API server runs with `secrets-encryption`. Enabling it again would replace keys that Secrets may be
+              encrypted with. Nothing was changed. To use these keys again: k3sup-rs up
           when: encryption_nodes | selectattr('has_keys') | list | length > 0
-        # K3s saves the configuration to the datastore only when it creates this file, and an interrupted run may not have got that far.
+        # K3s saves the configuration to the datastore only when it creates this file, and an interrupted run may not
+        # have got that far.
         - name: Remove the keyless configuration of an interrupted run
           file:
             path: "{{ layout.data_dir }}/server/cred/encryption-config.json"
@@ -52,8 +55,8 @@
         - name: Report that K3s refused
           fail:
             msg: >-
-              K3s refuses: {{ made.stderr }}. It turns encryption on in a cluster that runs in 1.33.10, 1.34.6, 1.35.3 and later. No server
-              was restarted. If this one is older, upgrade first: k3sup-rs upgrade
+              K3s refused to enable encryption: {{ made.stderr }}. Enabling it on a running cluster requires 1.33.10,
+              1.34.6, 1.35.3 or later. No server was restarted. If this K3s is older, upgrade first: k3sup-rs upgrade
           when: made.rc | default(0) != 0
 
 # A server without etcd compares `secrets-encryption` with an etcd server at every start (k3s pkg/cluster/bootstrap.go,
@@ -69,7 +72,7 @@
       block: &apply_setting
         - name: Write the configuration
           import_tasks: k3s/server-config.yml
-        - name: Restart
+        - name: Restart the service
           import_tasks: k3s/restart-server.yml
   handlers: &already_restarted
     - name: Note the restart
@@ -96,8 +99,8 @@
     - name: Require the same configuration everywhere
       fail:
         msg: >-
-          the servers have different encryption configurations, so no key was generated and no Secret was encrypted. Compare
-          server/cred/encryption-config.json on the servers, and check that each runs with `secrets-encryption`.
+          the servers have different encryption configurations, so no key was generated and no Secret was encrypted.
+          Compare server/cred/encryption-config.json on the servers, and check that each runs with `secrets-encryption`.
       run_once: true
       when: not ansible_check_mode and not encryption.enable | default(false) and not (encryption_in_sync and encryption.hashmatch | default(false))
     - name: Schedule the restarts

@@ -1,4 +1,5 @@
-# The plays that follow secrets-encrypt-rotate.yml: all servers load the new key. They run when `encryption_restarts` is set.
+# The plays that follow secrets-encrypt-rotate.yml: all servers load the new key. They run when `encryption_restarts` is
+# set.
 #
 # The server that generated the key is restarted last, once the others have proved that the datastore has the key.
 
@@ -12,8 +13,8 @@
     - name: Require a new key
       fail:
         msg: >-
-          `k3s secrets-encrypt rotate-keys` timed out on {{ encryption_server }} before it generated a key. No further server was
-          restarted. Check that server's log, then run this command again.
+          `k3s secrets-encrypt rotate-keys` timed out on {{ encryption_server }} before it generated a key. No further
+          server was restarted. Check that server's log, then run this command again.
       run_once: true
       when: encryption_rotates | default(false) and not ansible_check_mode and encryption.activekey == encryption_previous_key
 
@@ -23,7 +24,7 @@
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Restart
+    - name: Restart the service
       import_tasks: k3s/restart-server.yml
       when: encryption_restarts and inventory_hostname != encryption_server
 
@@ -39,8 +40,9 @@
     - name: Require the new key
       fail:
         msg: >-
-          {{ inventory_hostname }} did not get the new key from the datastore, so {{ encryption_server }} may hold the only copy and was
-          not restarted. Do not restart it, and back up its server/cred/encryption-config.json. Its log says why the key was not saved.
+          {{ inventory_hostname }} did not get the new key from the datastore, so {{ encryption_server }} may hold the
+          only copy and was not restarted. Do not restart it, and back up its server/cred/encryption-config.json. Its
+          log says why the key was not saved.
       when: >-
         not ansible_check_mode
         and loaded_keys.stat.checksum | default('') != hostvars[encryption_server].loaded_keys.stat.checksum | default('')
@@ -49,7 +51,7 @@
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Restart
+    - name: Restart the service
       import_tasks: k3s/restart-server.yml
       when: encryption_restarts and inventory_hostname == encryption_server
     - name: Verify the result

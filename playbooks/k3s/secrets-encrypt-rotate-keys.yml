@@ -1,5 +1,6 @@
-# `k3sup-rs secrets-encrypt rotate-keys`: a new key for the cluster's Secrets. The other servers can read what is written with it only
-# after a restart, so that follows at once, one server at a time. If it is interrupted, run it again.
+# `k3sup-rs secrets-encrypt rotate-keys`: a new key for the cluster's Secrets. The other servers can read what is
+# written with it only after a restart, so that follows at once, one server at a time. If it is interrupted, run it
+# again.
 
 # `order: rolling` also checks, before the key changes, that the servers can be restarted one at a time.
 - name: Check the cluster
@@ -15,7 +16,8 @@
         encryption_may_be_pending: true
     - name: Require encryption
       fail:
-        msg: "the cluster's Secrets are not encrypted. Turn that on: k3sup-rs secrets-encrypt enable"
+        msg: >-
+          the cluster's Secrets are not encrypted. Enable encryption first: k3sup-rs secrets-encrypt enable
       run_once: true
       when: not encryption.enable | default(false)
 

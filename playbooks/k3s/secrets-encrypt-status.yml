@@ -1,16 +1,18 @@
 # Finds out how the cluster stores its Secrets, once no re-encryption is running. Sets, on every server:
-#   encryption_server   the control-plane server with the newest keys; it gets all `k3s secrets-encrypt` commands of this run
+#   encryption_server   the control-plane server with the newest keys; it runs all `k3s secrets-encrypt` commands
 #   encryption          that server's `k3s secrets-encrypt status`
 #   encryption_nodes    for each server: name, answers, status, checksum, modified, has_keys
 #   encryption_in_sync  whether all servers have the same key file
 #
-# With `encryption_may_be_pending`, a server may be between `k3s secrets-encrypt enable` and its restart. Its status then fails.
+# With `encryption_may_be_pending`, a server may be between `k3s secrets-encrypt enable` and its restart. Its status
+# then fails.
 
 - name: Require all servers
   fail:
     msg: >-
-      cannot reach {{ groups.servers | difference(ansible_play_hosts) | join(', ') }}. Every server must load the encryption keys, and
-      that one may hold the newest. Bring it back or `k3sup-rs remove` it, then run this command again.
+      cannot reach {{ groups.servers | difference(ansible_play_hosts) | join(', ') }}. Every server must load the
+      encryption keys, and that one may hold the newest. Bring it back or `k3sup-rs remove` it, then run this command
+      again.
   run_once: true
   when: groups.servers | difference(ansible_play_hosts) | length > 0
 - name: Wait for a running re-encryption
@@ -71,10 +73,10 @@
 - name: Refuse to continue an abandoned key rotation
   fail:
     msg: >-
-      K3s on {{ inventory_hostname }} did not complete its last key rotation (stage {{ encryption_node.status.stage }}), so some Secrets
-      may need the old key and some the new one. Another rotation could discard a key that is in use, so none was started and no
-      further server was restarted. Keep server/cred/encryption-config.json, and complete the rotation as docs/operations/secrets.md
-      describes.
+      K3s on {{ inventory_hostname }} did not complete its last key rotation (stage {{ encryption_node.status.stage }}),
+      so some Secrets may need the old key and some the new one. Another rotation could discard a key that is in use, so
+      none was started and no further server was restarted. Keep server/cred/encryption-config.json, and complete the
+      rotation as docs/operations/secrets.md describes.
   when:
     - encryption_node.status.enable | default(false)
     - recorded_hash.rc != 0 or encryption_node.status.stage not in ['start', 'reencrypt_finished']
@@ -84,7 +86,9 @@
     encryption_nodes: "{{ groups.servers | map('extract', hostvars, 'encryption_node') | list }}"
 - name: Require a server that manages encryption
   fail:
-    msg: K3s manages encryption keys only on a server that runs both the API server and a kubelet, and the cluster has none.
+    msg: >-
+      K3s manages encryption keys only on a server that runs both the API server and a kubelet, and the cluster has
+      none.
   run_once: true
   when: encryption_nodes | selectattr('answers') | list | length == 0
 - name: Choose the server that manages encryption

@@ -1,19 +1,20 @@
-# The policy without which SELinux keeps K3s's containers from working, from where K3s's own installer takes it; or, for hosts without a way
-# out, from a file on this machine. Its file says that it is there, whoever put it there.
-- name: K3s's policy for SELinux
+# Installs the SELinux policy that K3s's containers need, from the repository that the K3s installer uses or, for
+# air-gapped hosts, from a file on the control node. If the policy file exists, the policy counts as installed,
+# regardless of who installed it.
+- name: Look for the K3s SELinux policy
   stat:
     path: /usr/share/selinux/packages/k3s.pp
     get_checksum: false
   register: policy
-- name: Is the system an image that takes no packages
+- name: Check for an immutable OSTree system
   stat:
     path: /run/ostree-booted
     get_checksum: false
   register: image
-- name: Install it
+- name: Install the policy from the repository
   when: not policy.stat.exists and not image.stat.exists and k3s_selinux_rpm is not defined
   block:
-    - name: Where it comes from
+    - name: Add the Rancher RPM repository
       copy:
         content: |
           [rancher-k3s-common-stable]
@@ -26,24 +27,25 @@
         dest: /etc/yum.repos.d/rancher-k3s-common.repo
         mode: "0644"
       vars:
-        # Fedora's and Amazon's numbers are higher, and they take the one for 8; all others the newest.
+        # Fedora and Amazon Linux have higher version numbers and use the EL 8 package. Other versions than 7 and 8 use
+        # the newest package.
         major: "{{ ansible_distribution_major_version | int }}"
         release: "{{ 7 if major | int == 7 else 8 if major | int == 8 or major | int > 36 else 9 }}"
-    - name: The policy
+    - name: Install the SELinux policy
       package:
         name: [container-selinux, k3s-selinux]
-- name: Install it from a file
+- name: Install the policy from a file
   when: not policy.stat.exists and not image.stat.exists and k3s_selinux_rpm is defined
   block:
-    - name: The file
+    - name: Copy the policy RPM
       copy:
         src: "{{ k3s_selinux_rpm }}"
         dest: "{{ layout.data_dir }}/k3s-selinux.rpm"
         mode: "0644"
-    - name: The policy, with what it needs
+    - name: Install the policy RPM and its dependencies
       command:
         argv: [yum, --assumeyes, install, "{{ layout.data_dir }}/k3s-selinux.rpm"]
-    - name: The file is not needed any more
+    - name: Remove the policy RPM
       file:
         path: "{{ layout.data_dir }}/k3s-selinux.rpm"
         state: absent

@@ -2,22 +2,22 @@
 
 - name: Check the new settings
   import_tasks: k3s/check-settings.yml
-- name: Settings of a K3s that somebody else installed
+- name: Configure an adopted K3s
   when: k3s_kept
   vars:
     k3s_wanted: "{% include 'k3s/server.yaml.j2' %}"
     k3s_changes: "{{ k3s_wanted | from_yaml | k3s_changes(k3s_settings) }}"
   block:
-    - name: What is not so yet
+    - name: Apply the settings that differ
       import_tasks: k3s/kept.yml
-- name: Configuration
+- name: Write the configuration
   template:
     src: k3s/server.yaml.j2
     dest: "{{ layout.config_file }}"
     mode: "0600"
   when: not k3s_kept
   notify: restart the node
-- name: Token for agents alone
+- name: Write the agent token
   copy:
     content: "{{ agent_token }}\n"
     dest: "{{ layout.config_dir }}/agent-token"

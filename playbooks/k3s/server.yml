@@ -1,14 +1,14 @@
-# The settings of a server on its host, but for how it enters its cluster.
+# Writes all of a server's configuration except the join configuration.
 
-- name: Configuration
+- name: Write the configuration
   import_tasks: k3s/server-config.yml
-- name: Directory of drop-in settings
+- name: Create the drop-in directory
   file:
     path: "{{ layout.config_file }}.d"
     state: directory
     mode: "0755"
   when: k3s_kept and (snapshot is defined or bootstrap.action != 'none')
-- name: S3 for snapshots
+- name: Write the S3 snapshot configuration
   template:
     src: snapshot-s3.yaml.j2
     dest: "{{ layout.config_file }}.d/snapshot-s3.yaml"
@@ -16,37 +16,37 @@
   no_log: true
   when: snapshot is defined and snapshot.s3 is defined
   notify: restart the node
-- name: No S3 for snapshots when there is none
+- name: Remove the unused S3 configuration
   file:
     path: "{{ layout.config_file }}.d/snapshot-s3.yaml"
     state: absent
   when: snapshot is not defined or snapshot.s3 is not defined
   notify: restart the node
 # An adopted server's own settings may name a file at this path.
-- name: No token for agents alone when there is none
+- name: Remove the unused agent token
   file:
     path: "{{ layout.config_dir }}/agent-token"
     state: absent
   when: agent_token is not defined and not k3s_has_agent_token | default(false)
   notify: restart the node
-- name: External datastore
+- name: Configure the external datastore
   when: datastore_endpoint is defined and not k3s_kept
   block:
-    - name: Its authority
+    - name: Copy the datastore CA certificate
       copy:
         src: "{{ k3s_datastore.datastore_cafile }}"
         dest: "{{ layout.config_dir }}/datastore-ca.crt"
         mode: "0600"
       when: k3s_datastore.datastore_cafile | length > 0
       notify: restart the node
-    - name: Certificate for it
+    - name: Copy the datastore client certificate
       copy:
         src: "{{ k3s_datastore.datastore_certfile }}"
         dest: "{{ layout.config_dir }}/datastore.crt"
         mode: "0600"
       when: k3s_datastore.datastore_certfile | length > 0
       notify: restart the node
-    - name: Key for it
+    - name: Copy the datastore client key
       copy:
         src: "{{ k3s_datastore.datastore_keyfile }}"
         dest: "{{ layout.config_dir }}/datastore.key"
@@ -54,7 +54,7 @@
       when: k3s_datastore.datastore_keyfile | length > 0
       no_log: true
       notify: restart the node
-    - name: Where it is
+    - name: Write the datastore configuration
       template:
         src: k3s/datastore.yaml.j2
         dest: "{{ layout.config_file }}.d/datastore.yaml"

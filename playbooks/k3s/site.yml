@@ -1,42 +1,44 @@
-# What `k3sup-rs up` does with `distribution: k3s`: every server and agent of the inventory becomes a ready node of one cluster.
+# Implements `k3sup-rs up` for `distribution: k3s`: makes every server and agent in the inventory a ready node of one
+# cluster.
 #
-# Variables that the run gives each host are those of site.yml, and
-#   k3s_config  `config` of the inventory without what the host's role does not have
-#   k3s_kept    somebody else installed the K3s that is there: its files stay as they are (k3s/kept.yml)
-#   k3s_external    the servers' data is in a datastore outside of them
-#   k3s_datastore   the TLS files of an external datastore (on this machine; empty for none)
-#   k3s_source  where K3s comes from: binary and images (files on this machine), or url, sums_url, file and version for the host
+# Each host gets the variables listed in the top-level site.yml, and these:
+#   k3s_config      the inventory's `config`, without the settings that do not apply to the host's role
+#   k3s_kept        whether K3s is adopted (not installed by k3sup-rs), so its files are preserved (k3s/kept.yml)
+#   k3s_external    whether the servers use an external datastore
+#   k3s_datastore   the TLS files of the external datastore (paths on the control node; empty if unset)
+#   k3s_source      the source of K3s: binary and images (files on the control node), or url, sums_url, file and
+#                   version for a download by the host
 
-- name: Firewalls let the nodes reach each other
+- name: Configure the firewalls
   hosts: servers:agents
   tasks:
-    - name: Firewall
+    - name: Open the firewall ports
       import_tasks: firewall.yml
       when: openings is defined
 
-- name: Start the servers that have the cluster's data, together
+- name: Start the existing servers in parallel
   hosts: servers
   tasks:
-    # A host that was installed anew, with its old data disk, has nothing that could be started.
-    - name: Is K3s there
+    # A reinstalled host that kept its data disk has no service to start yet.
+    - name: Look for the K3s binary and unit
       stat:
         path: "{{ item }}"
         get_checksum: false
       loop: ["{{ layout.binary }}", "{{ layout.unit_file }}"]
       register: k3s_there
-    - name: Everything but the data
+    - name: Reinstall K3s around the existing data
       when: bootstrap.action == 'start' and not (k3s_there.results[0].stat.exists and k3s_there.results[1].stat.exists)
       block:
-        - name: K3s for the data that is there
+        - name: Reinstall K3s
           import_tasks: k3s/install.yml
-        - name: Settings for the data that is there
+        - name: Restore the server configuration
           import_tasks: k3s/server.yml
-        - name: Token for the data that is there
+        - name: Restore the token file
           copy:
             content: "{{ cluster.token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
-        - name: Where the others are
+        - name: Restore the join configuration
           template:
             src: k3s/bootstrap.yaml.j2
             dest: "{{ layout.config_file }}.d/bootstrap.yaml"
@@ -44,38 +46,38 @@
           vars:
             enter: false
           when: not k3s_external
-    - name: Start
+    - name: Start the service
       service:
         name: "{{ layout.service }}"
         state: started
         timeout: "{{ k3s_start_timeout | default(900) }}"
       when: bootstrap.action == 'start'
   handlers:
-    - name: It was started with them
+    - name: Skip the redundant restart
       listen: restart the node
       debug:
         msg: nothing to restart
 
-- name: A single server's SQLite becomes the cluster's store
+- name: Migrate a single server from SQLite to etcd
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Migrate
+    - name: Migrate the datastore
       when: bootstrap.action == 'migrate'
       block:
-        - name: Ask it which K3s it is
+        - name: Read the K3s version
           command:
             argv: ["{{ layout.binary }}", --version]
           changed_when: false
           check_mode: false
           register: k3s_said
-        - name: An old K3s would found an empty cluster
+        - name: Refuse a K3s that cannot migrate SQLite
           fail:
             msg: >-
-              {{ k3s_said.stdout.splitlines()[0] }} cannot copy SQLite to etcd: with `cluster-init` it founds an empty cluster beside it. Nothing was
-              touched. Upgrade this server to K3s 1.22 or later first.
+              {{ k3s_said.stdout.splitlines()[0] }} cannot copy SQLite to etcd: with `cluster-init` it creates an empty
+              cluster instead. Nothing was changed. Upgrade this server to K3s 1.22 or later first.
           when: k3s_said.stdout is search('version v1[.](1?[0-9]|2[01])[.]')
-        - name: Stop it
+        - name: Stop the service
           service:
             name: "{{ layout.service }}"
             state: stopped
@@ -89,12 +91,12 @@
                   - "{{ layout.data_dir }}/server/db"
                   - "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
                 creates: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
-            - name: Directory of settings
+            - name: Create the drop-in directory
               file:
                 path: "{{ layout.config_file }}.d"
                 state: directory
                 mode: "0755"
-            - name: Found the store
+            - name: Write the cluster-init configuration
               template:
                 src: k3s/bootstrap.yaml.j2
                 dest: "{{ layout.config_file }}.d/bootstrap.yaml"
@@ -106,50 +108,53 @@
               file:
                 path: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
                 state: absent
-            - name: Start it on SQLite again
+            - name: Start the service on SQLite again
               service:
                 name: "{{ layout.service }}"
                 state: started
                 timeout: "{{ k3s_start_timeout | default(900) }}"
-            - name: The migration failed
+            - name: Report the failed migration
               fail:
-                msg: the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; it runs on SQLite as before
-        - name: Start it
+                msg: >-
+                  the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; it runs on SQLite as
+                  before
+        - name: Start the service
           service:
             name: "{{ layout.service }}"
             state: started
             timeout: "{{ k3s_start_timeout | default(900) }}"
-        - name: Ready, as a voter
+        - name: Wait until the server is a ready voter
           ready:
             timeout: 300
 
-- name: Servers, one after another
+- name: Set up the servers, one at a time
   hosts: servers
   serial: 1
   any_errors_fatal: true
   tasks:
-    # It is started again and again: with some of its settings in place it would found a cluster of its own, or join too early.
-    - name: Stop what runs without its data
+    # The service manager keeps restarting the node. With a partial configuration, it would create a separate cluster or
+    # join too early.
+    - name: Stop a server that has no cluster data
       service:
         name: "{{ layout.service }}"
         state: stopped
       when: bootstrap.action in ['init', 'join', 'rejoin']
-    - name: K3s
+    - name: Install K3s
       import_tasks: k3s/install.yml
-    - name: Encryption of Secrets
+    - name: Check the encryption of Secrets
       import_tasks: k3s/encryption.yml
       when: k3s_config['secrets-encryption'] | default(false) | bool
-    - name: Settings
+    - name: Configure the server
       import_tasks: k3s/server.yml
-    - name: Enter the cluster
+    - name: Create or join the cluster
       when: bootstrap.action in ['init', 'join', 'rejoin']
       block:
-        - name: Token
+        - name: Write the token file
           copy:
             content: "{{ cluster.token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
-        - name: How to enter
+        - name: Write the join configuration
           template:
             src: k3s/bootstrap.yaml.j2
             dest: "{{ layout.config_file }}.d/bootstrap.yaml"
@@ -157,21 +162,21 @@
           vars:
             enter: true
           when: not k3s_external
-        - name: Flags that would found a cluster, or join elsewhere
+        - name: Remove conflicting bootstrap flags
           copy:
             content: "{{ k3s_command.text | without_flags(['cluster-init', 'server', 'token', 'token-file']) }}"
             dest: "{{ k3s_command.file }}"
           no_log: true
           when: k3s_kept and not k3s_external
-        - name: Remove the member that this server was before its disk was lost
+        - name: Remove this server's stale member
           member:
             state: absent
             ids: "{{ bootstrap.remove }}"
           delegate_to: "{{ bootstrap.via }}"
           when: bootstrap.remove
-        - name: Node of the same name
+        - name: Remove a stale node password
           import_tasks: k3s/forget-password.yml
-        - name: Set the removed member's data aside
+        - name: Back up the removed member's data
           command:
             argv:
               - mv
@@ -180,22 +185,23 @@
             removes: "{{ layout.data_dir }}/server/db"
           when: bootstrap.action == 'rejoin'
 
-    - name: Pod check
+    - name: Request a pod check
       import_tasks: k3s/pod-check-request.yml
     - name: Restart if something changed
       meta: flush_handlers
-    # The unit is of the notifying kind: it has started when the server votes and its API answers.
-    - name: Service runs now and after a boot
+    # The unit has `Type=notify`: it counts as started once the server is a voter and its API responds.
+    - name: Start and enable the service
       service:
         name: "{{ layout.service }}"
         state: started
         enabled: true
         timeout: "{{ k3s_start_timeout | default(300) }}"
-    - name: Ready, as a voter
+    - name: Wait until the server is a ready voter
       ready:
         timeout: 300
-    # From here on the data on disk decides. Should the disk be lost, the server must join, never found a second cluster.
-    - name: How to come back
+    # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
+    # a second cluster.
+    - name: Write the rejoin configuration
       template:
         src: k3s/bootstrap.yaml.j2
         dest: "{{ layout.config_file }}.d/bootstrap.yaml"
@@ -203,10 +209,11 @@
       vars:
         enter: false
       when: not k3s_external and (not k3s_kept or bootstrap.action in ['init', 'join', 'rejoin', 'migrate'])
-    - name: Who watches the snapshots
+    - name: Configure the snapshot monitor
       import_tasks: k3s/snapshot-monitor.yml
   handlers:
-    # As k3s/reencryption-wait.yml, but only before a restart: a run with nothing to change does not start K3s's command line.
+    # This repeats k3s/reencryption-wait.yml as a handler, so that a run with nothing to change does not invoke the K3s
+    # CLI.
     - name: Wait for the re-encryption of Secrets
       listen: restart the node
       command:
@@ -232,46 +239,46 @@
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ k3s_start_timeout | default(300) }}"
-    - name: Ready again
+    - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: 300
 
-- name: S3's keys are in the cluster
+- name: Store the S3 credentials in the cluster
   hosts: servers
   tasks:
-    - name: S3
+    - name: Update the S3 Secret
       import_tasks: k3s/s3-secret.yml
       when: >-
         snapshot is defined and snapshot.s3 is defined and snapshot.s3.config_secret is defined
         and inventory_hostname == (servers | selectattr('api') | map(attribute='name') | first)
 
-# docs/loadbalancers.md says which variables there are.
-- name: Load balancers, one after another
+# docs/loadbalancers.md lists the variables.
+- name: Set up the load balancers, one at a time
   hosts: loadbalancers
   serial: 1
   vars:
-    # A lab host's own directory; nothing elsewhere.
+    # This is the root directory of a lab host, and empty on other hosts.
     root: "{{ ansible_facts.lab_root | default('', true) }}"
     marks: "{{ root }}/var/lib/k3sup-rs"
   tasks:
-    - name: Directory of marks
+    - name: Create the marker directory
       file:
         path: "{{ marks }}"
         state: directory
         mode: "0755"
-    - name: HAProxy
+    - name: Set up HAProxy
       import_tasks: loadbalancer-haproxy.yml
       when: loadbalancer | default('haproxy') == 'haproxy'
-    - name: nginx
+    - name: Set up nginx
       import_tasks: loadbalancer-nginx.yml
       when: loadbalancer | default('haproxy') == 'nginx'
-    - name: keepalived
+    - name: Set up keepalived
       import_tasks: loadbalancer-keepalived.yml
       when: loadbalancer_vip is defined
-    - name: Reload what changed
+    - name: Reload the changed services
       meta: flush_handlers
-    - name: It accepts connections
+    - name: Wait for the load balancer ports
       wait_for:
         host: "{{ node_ip }}"
         port: "{{ item }}"
@@ -298,59 +305,59 @@
         name: keepalived
         state: reloaded
 
-- name: Agents
+- name: Set up the agents
   hosts: agents
   tasks:
-    - name: K3s
+    - name: Install K3s
       import_tasks: k3s/install.yml
     - name: Check the new settings
       import_tasks: k3s/check-settings.yml
-    - name: Settings of a K3s that somebody else installed
+    - name: Configure an adopted K3s
       when: k3s_kept
       vars:
         k3s_wanted: "{% include 'k3s/agent.yaml.j2' %}"
         k3s_changes: "{{ k3s_wanted | from_yaml | k3s_changes(k3s_settings) }}"
       block:
-        - name: What is not so yet
+        - name: Apply the settings that differ
           import_tasks: k3s/kept.yml
-    - name: Settings of its own
+    - name: Configure the agent
       when: not k3s_kept
       block:
-        - name: Token
+        - name: Write the token file
           copy:
             content: "{{ cluster.agent_token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
-        - name: Configuration
+        - name: Write the configuration
           template:
             src: k3s/agent.yaml.j2
             dest: "{{ layout.config_file }}"
             mode: "0600"
           notify: restart the node
-        - name: Where to register
+        - name: Write the server URL
           template:
             src: k3s/register.yaml.j2
             dest: "{{ layout.config_file }}.d/bootstrap.yaml"
             mode: "0600"
           when: not node.ready or api_endpoint is defined or join_through_loadbalancer | default(false) | bool
           notify: restart the node
-    - name: After a restore
+    - name: Update the agent after a restore
       import_tasks: k3s/restore-agent.yml
       when: k3s_after_restore is defined
-    - name: Node of the same name
+    - name: Remove a stale node password
       import_tasks: k3s/forget-password.yml
       when: not node.ready
-    - name: Pod check
+    - name: Request a pod check
       import_tasks: k3s/pod-check-request.yml
     - name: Restart if something changed
       meta: flush_handlers
-    - name: Service runs now and after a boot
+    - name: Start and enable the service
       service:
         name: "{{ layout.service }}"
         state: started
         enabled: true
         timeout: "{{ k3s_start_timeout | default(180) }}"
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: 300
   handlers:
@@ -367,17 +374,18 @@
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ k3s_start_timeout | default(180) }}"
-    - name: Ready again
+    - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: 300
 
-# A restore runs this playbook for some hosts at a time, and must finish whatever pods do.
-- name: Pods can start
+# The check is skipped in a restore, which runs this playbook on a few hosts at a time and must finish even if pods
+# cannot start.
+- name: Check that pods can start
   hosts: servers:agents
   vars:
     pod_check_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
   tasks:
-    - name: Pod check
+    - name: Run the pod check
       import_tasks: k3s/pod-check.yml
       when: pod_check | default(true) | bool and not run.past_fence and not ansible_check_mode and pod_check_servers | length > 0

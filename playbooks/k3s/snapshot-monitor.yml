@@ -1,27 +1,28 @@
-# The jobs that watch the snapshots (`snapshot.monitor`), or no more of them. K3s applies what is in its directory of manifests on whichever
-# server leads, and forgets nothing when a file goes: its jobs are deleted before it, on every server that still has it.
+# Installs or removes the snapshot monitor jobs (`snapshot.monitor`). K3s applies the manifest directory of whichever
+# server is the leader, and does not delete resources when their manifest is removed. The jobs are therefore deleted
+# before the manifest, on every server that still has it.
 
-- name: Directory of manifests
+- name: Create the manifest directory
   file:
     path: "{{ layout.data_dir }}/server/manifests"
     state: directory
     mode: "0700"
   when: ((snapshot | default({})).monitor | default(false)) is truthy
-- name: Jobs that watch the snapshots
+- name: Write the snapshot monitor manifest
   template:
     src: k3s/snapshot-monitor.yaml.j2
     dest: "{{ layout.data_dir }}/server/manifests/k3sup-snapshot-monitor.yaml"
     mode: "0600"
   when: ((snapshot | default({})).monitor | default(false)) is truthy
-- name: No jobs that watch them
+- name: Remove the snapshot monitor
   when: ((snapshot | default({})).monitor | default(false)) is falsy
   block:
-    - name: Were there any
+    - name: Look for the monitor manifest
       stat:
         path: "{{ layout.data_dir }}/server/manifests/k3sup-snapshot-monitor.yaml"
         get_checksum: false
       register: snapshot_monitor
-    - name: Delete them
+    - name: Delete the monitor jobs
       command:
         argv:
           - "{{ layout.binary }}"
@@ -37,7 +38,7 @@
       register: jobs_gone
       changed_when: "'deleted' in jobs_gone.stdout"
       when: snapshot_monitor.stat.exists
-    - name: And what K3s noted of the file
+    - name: Delete the monitor's Addon resource
       command:
         argv:
           - "{{ layout.binary }}"
@@ -54,7 +55,7 @@
       register: addon_gone
       changed_when: "'deleted' in addon_gone.stdout"
       when: snapshot_monitor.stat.exists
-    - name: The file
+    - name: Remove the monitor manifest
       file:
         path: "{{ layout.data_dir }}/server/manifests/k3sup-snapshot-monitor.yaml"
         state: absent

@@ -1,21 +1,22 @@
-# The node's next start is with `node_token`, whoever installed it: K3s takes the token of a file before any other.
-- name: Directory of settings
+# Makes the node use `node_token` from its next start, even if it is adopted: K3s prefers a token file to any other
+# source of the token.
+- name: Create the drop-in directory
   file:
     path: "{{ layout.config_file }}.d"
     state: directory
   when: k3s_kept
-- name: Token file
+- name: Write the token file
   copy:
     content: "{{ node_token }}\n"
     dest: "{{ layout.token_file }}"
     mode: "0600"
-- name: Setting that names it
+- name: Point the configuration at the token file
   copy:
     content: "# Written by k3sup-rs: the token in the installer's files is an older one.\ntoken-file: {{ layout.token_file }}\n"
     dest: "{{ layout.config_file }}.d/zz-k3sup-rs-token.yaml"
     mode: "0600"
   when: k3s_kept
-- name: Command line that names no other
+- name: Remove token flags from the command line
   copy:
     content: "{{ k3s_command.text | without_flags(['token', 'token-file']) }}"
     dest: "{{ k3s_command.file }}"

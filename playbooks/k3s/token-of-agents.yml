@@ -7,5 +7,6 @@
 - name: Require the agents' token
   fail:
     msg: >-
-      this server has a token for agents alone, and the inventory has none. Nothing was touched. Pass it as `agent_token` with -e @file
+      this server has a separate agent token, but the inventory has none. Nothing was changed. Pass it as `agent_token`
+      with -e @file
   when: (k3s_has_agent_token | default(false) or agent_token_file.stat.exists) and agent_token is not defined

@@ -1,18 +1,18 @@
-# What `k3sup-rs token rotate` does with K3s: `cluster.token` is the new token. Of K3s's own nodes none can be started with the old one as
-# soon as the cluster has the new one, so all servers get it before the first of them is restarted. Each play can be run again.
+# Implements `k3sup-rs token rotate` for K3s. `cluster.token` is the new token. Once the cluster has the new token, no
+# K3s node can start with the old one, so all servers get it before the first restart. Each play is idempotent.
 #
-# `k3sup-rs token rotate` runs the tasks with the tag `ask` by themselves first, before a new token is made.
+# The command first runs the tasks tagged `ask` on their own, before it generates a new token.
 
-# In the order of the restarts: that one server after another can be spared is looked at now, too.
-- name: What K3s can do
+# `order: rolling` also checks, before anything changes, that the servers can be restarted one at a time.
+- name: Check that K3s supports the rotation
   hosts: servers
   order: rolling
   any_errors_fatal: true
   tasks:
-    - name: Agents
+    - name: Check the agent token
       import_tasks: k3s/token-of-agents.yml
       tags: [ask]
-    - name: Ask its command line
+    - name: Check that K3s has the command
       command:
         argv: ["{{ layout.binary }}", token, rotate, --help]
       changed_when: false
@@ -20,62 +20,62 @@
       check_mode: false
       register: k3s_help
       tags: [ask]
-    - name: An old K3s keeps its token
+    - name: Refuse a K3s that cannot rotate the token
       fail:
         msg: >-
-          K3s on this server cannot replace a token: `k3s token rotate` is in 1.28.3 and later (and in 1.25.15, 1.26.10 and 1.27.7). Nothing was
-          touched. Upgrade first: k3sup-rs upgrade
+          K3s on this server cannot rotate the token: `k3s token rotate` requires 1.28.3 or later (or 1.25.15, 1.26.10,
+          1.27.7). Nothing was changed. Upgrade first: k3sup-rs upgrade
       when: "'--new-token' not in k3s_help.stdout | default('')"
       tags: [ask]
     - name: Wait for a running re-encryption
       import_tasks: k3s/reencryption-wait.yml
       tags: [ask]
 
-- name: The cluster
+- name: Update the token in the datastore
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: New token
+    - name: Rotate the token
       token:
         value: "{{ cluster.token }}"
       run_once: true
 
-- name: All servers, before one of them starts again
+- name: Write the new token on all servers
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Token file
+    - name: Write the token file
       import_tasks: k3s/token-file.yml
       vars:
         node_token: "{{ cluster.token }}"
 
-- name: Servers, one after another, the leader last
+- name: Restart servers one at a time, leader last
   hosts: servers
   order: rolling
   serial: 1
   any_errors_fatal: true
   tasks:
-    # A server goes on to take the old token until it starts again.
-    - name: Restart
+    # A server keeps accepting the old token until it restarts.
+    - name: Restart the service
       import_tasks: k3s/restart-server.yml
 
-# With an `agent_token` of their own, agents do not have the token that ends.
-- name: Agents, a few at a time
+# Agents with a separate `agent_token` do not use the token that is being replaced.
+- name: Restart agents in batches
   hosts: agents
   serial: "25%"
   tasks:
-    - name: The new token
+    - name: Switch the agent to the new token
       when: agent_token is not defined
       block:
-        - name: Token file
+        - name: Write the token file
           import_tasks: k3s/token-file.yml
           vars:
             node_token: "{{ cluster.token }}"
-        - name: Restart
+        - name: Restart the service
           service:
             name: "{{ layout.service }}"
             state: restarted
             timeout: "{{ k3s_start_timeout | default(300) }}"
-        - name: Ready
+        - name: Wait until the node is ready
           ready:
             timeout: 300

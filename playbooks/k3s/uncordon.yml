@@ -1,4 +1,5 @@
-# Uncordons the host's node if k3s/drain.yml cordoned it, in this run or in one that was killed. An operator's cordon stays.
+# Uncordons the host's node if k3s/drain.yml cordoned it, in this run or in one that was killed. An operator's cordon
+# stays.
 
 - name: Look for a recorded cordon
   stat:

@@ -40,7 +40,7 @@
     - name: Run the uninstall script
       command:
         argv: ["{{ layout.bin_dir }}/{{ layout.service }}-uninstall.sh"]
-# What a half-done installation, an older one or an upgrade left.
+# This removes the leftovers of a partial installation, an older installation or an upgrade.
 - name: Remove the data and the configuration
   shell:
     cmd: |
@@ -55,7 +55,7 @@
   debug:
     msg: "{{ removal.stdout_lines | select('match', 'kept ') | join('; ') }}"
   when: "'kept ' in removal.stdout | default('')"
-- name: Remove its files
+- name: Remove the node's files
   file:
     path: "{{ item }}"
     state: absent

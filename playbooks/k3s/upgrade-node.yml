@@ -1,6 +1,6 @@
-# Another K3s for a host's node; see upgrade-node.yml. An agent is drained first.
+# Upgrades K3s on the host's node. See the top-level upgrade-node.yml. An agent is drained first.
 
-- name: Is an upgrade under way
+- name: Look for an unfinished upgrade
   stat:
     path: "{{ layout.binary }}.upgrading"
     get_checksum: false
@@ -8,7 +8,7 @@
 - name: Download a release
   import_tasks: k3s/download.yml
   when: k3s_source.url | length > 0
-- name: K3s is another
+- name: Compare the installed and the new K3s
   copy:
     src: "{{ k3s_source.binary }}"
     dest: "{{ layout.binary }}"
@@ -16,7 +16,7 @@
   check_mode: true
   register: own
   when: k3s_source.binary | length > 0
-- name: The downloaded K3s is another
+- name: Compare the installed and the downloaded K3s
   copy:
     remote_src: true
     src: "{{ layout.binary }}-{{ k3s_source.version }}"
@@ -25,19 +25,19 @@
   check_mode: true
   register: given
   when: k3s_source.url | length > 0 and (release.stat.exists or not ansible_check_mode)
-- name: Is there something to do
+- name: Decide whether to upgrade
   set_fact:
     k3s_upgrades: "{{ own.changed or given.changed or under_way.stat.exists or (k3s_source.url | length > 0 and given is skipped) }}"
 - name: Wait for a running re-encryption
   import_tasks: k3s/reencryption-wait.yml
   when: role == 'server' and k3s_upgrades
-- name: The others can do without it
+- name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 120
   when: role == 'server' and k3s_upgrades
-- name: Another leads
+- name: Transfer leadership
   member:
     state: follower
     node: "{{ inventory_hostname }}"
@@ -45,10 +45,11 @@
 - name: Install the new binary
   when: k3s_upgrades
   block:
-    - name: Drain
+    - name: Drain the node
       import_tasks: k3s/drain.yml
       when: role == 'agent' and drain | default(true) | bool
-    # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was abandoned.
+    # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was
+    # abandoned.
     - name: Keep the previous binary
       copy:
         remote_src: true
@@ -86,7 +87,8 @@
     - name: Record the failed step
       set_fact:
         upgrade_failure: >-
-          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; its K3s was neither replaced nor restarted
+          the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; its K3s was neither replaced nor
+          restarted
     - name: Remove this run's upgrade marker
       file:
         path: "{{ layout.binary }}.upgrading"
@@ -95,15 +97,15 @@
 - name: Start the new binary
   when: binary_installed is defined
   block:
-    - name: Restart
+    - name: Restart the service
       service:
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ k3s_start_timeout | default(300) }}"
-    - name: Ready
+    - name: Wait until the node is ready
       ready:
         timeout: "{{ k3s_start_timeout | default(300) }}"
-    - name: Votes, and has caught up
+    - name: Wait until the member has caught up
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
@@ -112,7 +114,8 @@
   rescue:
     - name: Record the failed step
       set_fact:
-        upgrade_failure: '{{ inventory_hostname }} does not come up with the new K3s (the step "{{ ansible_failed_task.name }}" failed)'
+        upgrade_failure: >-
+          {{ inventory_hostname }} does not come up with the new K3s (the step "{{ ansible_failed_task.name }}" failed)
     - name: Read the new and the previous version
       command:
         argv: ["{{ item }}", --version]
@@ -125,17 +128,18 @@
       set_fact:
         rollback_refusal: >-
           {{ '' if said is skipped else said.results[0].stdout | default('') | k3s_data_refusal(said.results[1].stdout | default('')) }}
-    # etcd does not start on what a newer minor of it has written. The marker stays, so that another run tries again.
+    # etcd cannot start on data written by a newer minor version. The marker stays, so that the next run tries again.
     - name: Record that there is no rollback
       set_fact:
         upgrade_failure: >-
-          {{ upgrade_failure }} and cannot go back: {{ rollback_refusal }}. Fix what its log says, or name a newer release of the same minor, and
-          run `k3sup-rs up`; `k3sup-rs replace {{ inventory_hostname }}` gives it fresh data
+          {{ upgrade_failure }} and cannot be rolled back: {{ rollback_refusal }}. Fix the error in its log, or choose a
+          newer release of the same minor version, and run `k3sup-rs up`. Alternatively,
+          `k3sup-rs replace {{ inventory_hostname }}` rejoins it with fresh data
       when: rollback_refusal | length > 0
     - name: Roll back
       when: rollback_refusal | length == 0
       block:
-        - name: Put the previous binary back
+        - name: Restore the previous binary
           copy:
             remote_src: true
             src: "{{ layout.binary }}.previous"
@@ -146,7 +150,7 @@
             name: "{{ layout.service }}"
             state: restarted
             timeout: "{{ [k3s_start_timeout | default(300) | int, 300] | max }}"
-        - name: Ready with the previous binary
+        - name: Wait until the rolled-back node is ready
           ready:
             timeout: "{{ [k3s_start_timeout | default(300) | int, 300] | max }}"
         - name: Remove the upgrade marker
@@ -160,18 +164,18 @@
         - name: Record the failed rollback
           set_fact:
             upgrade_failure: >-
-              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause and run the same
-              command again
+              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause
+              and run the same command again
 - name: Mark the upgrade as finished
   file:
     path: "{{ layout.binary }}.upgrading"
     state: absent
   when: binary_installed is defined and upgrade_failure is not defined
-- name: Uncordon
+- name: Uncordon the node
   import_tasks: k3s/uncordon.yml
   when: role == 'agent'
 # This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
-- name: The upgrade failed
+- name: Report the failed upgrade
   fail:
     msg: "{{ upgrade_failure }}. No further node was upgraded"
   when: upgrade_failure is defined

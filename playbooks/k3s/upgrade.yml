@@ -1,15 +1,15 @@
-# What `k3sup-rs upgrade` does with `distribution: k3s`: another K3s on every host, servers one at a time behind gates, then agents in
-# batches, drained before and given work again after. Nodes that have it already are left alone.
+# Implements `k3sup-rs upgrade` for `distribution: k3s`: upgrades servers one at a time with quorum checks, then agents
+# in batches. Agents are drained before and uncordoned after. Nodes that already have the target version are skipped.
 
 # The first upgraded server rolls out new system pods, and they may be scheduled on any node.
-- name: Air-gap images, on all nodes first
+- name: Copy the air-gap images to all nodes
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
-    - name: Images
+    - name: Install the air-gap images
       import_tasks: k3s/images.yml
 
-- name: Servers, one after another, the leader last
+- name: Upgrade servers one at a time, leader last
   hosts: servers
   order: rolling
   serial: 1
@@ -18,7 +18,7 @@
     - name: Upgrade the node
       import_tasks: k3s/upgrade-node.yml
 
-- name: Agents, a few at a time
+- name: Upgrade agents in batches
   hosts: agents
   serial: "25%"
   any_errors_fatal: true

@@ -1,4 +1,4 @@
-# Runs a project's own filters, tests and lookups. One line of JSON asks, one line answers.
+# Runs a project's custom filter, test and lookup plugins. Each request and each response is one line of JSON.
 import importlib.util
 import json
 import os
@@ -38,7 +38,7 @@ def own(directory):
 
 
 def of_collection(kind, name):
-    """A plugin of an installed collection, where ansible-core is there to load it."""
+    """Returns a plugin from an installed collection, or None if ansible-core is missing or cannot load it."""
     if name.count(".") < 2:
         return None
     try:
@@ -65,7 +65,7 @@ def plain(value):
 
 def main():
     answers = os.fdopen(os.dup(1), "w")
-    # What a plugin prints is no answer.
+    # Redirect stdout to stderr, so that a plugin's output is not mistaken for a response.
     os.dup2(2, 1)
     plugins = None
     for line in sys.stdin:
