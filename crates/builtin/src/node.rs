@@ -52,7 +52,8 @@ impl NodeReads for BuiltInReads<'_> {
     }
 }
 
-/// What a node listens on: as [`k3sup_rs_node::node::config`] and the templates of its configuration say.
+/// Returns the addresses and ports on which a node listens. They must match the node's defaults
+/// and the templates of its configuration.
 pub(crate) fn listens(
     engine: &Engine,
     vars: &Vars,

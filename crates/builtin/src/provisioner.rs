@@ -77,7 +77,7 @@ impl Provisioner for BuiltInProvisioner {
     }
 }
 
-/// A text, or a list of them.
+/// Flattens a string or a list of strings.
 fn texts(value: &Json) -> Vec<String> {
     match value {
         Json::Array(items) => items.iter().flat_map(texts).collect(),

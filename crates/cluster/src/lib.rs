@@ -1,5 +1,5 @@
-//! What high availability means: quorum arithmetic, bootstrap or join, names and paths,
-//! and what is right and wrong with hosts and clusters.
+//! High-availability logic: quorum arithmetic, the bootstrap-or-join decision, names and paths, and
+//! health checks for hosts and clusters.
 //!
 //! Pure: no I/O, no clock, no randomness.
 

@@ -2,16 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A member's number. Never 0 and never used again once its member was removed.
+/// A member ID. It is never 0 and is never reused after its member is removed.
 pub type MemberId = u64;
 
-/// How far a log goes. The one that is further, by Raft's rule, has all that a quorum acknowledged to
-/// anybody, if any of those that are left has.
+/// The position of a log's last entry. By Raft's ordering, the most up-to-date remaining log
+/// contains every committed entry, if any remaining log does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// Term of its last entry.
+    /// The term of the last entry.
     pub term: u64,
-    /// Index of its last entry.
+    /// The index of the last entry.
     pub index: u64,
 }
 

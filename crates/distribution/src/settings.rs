@@ -4,9 +4,10 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use serde_json::{Value as Json, json};
 
-/// A text or number that the inventory says of a host, if it is not empty.
+/// Evaluates `expression` against a host's variables. Returns the result if it is a non-empty
+/// string or a number.
 pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
-    // Most hosts have no such variable, and there may be many hosts.
+    // Fast path: most hosts do not define the variable, and there may be many hosts.
     let is_name = expression.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
     if is_name && vars.get(expression).is_none() {
         return None;
@@ -19,7 +20,7 @@ pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
     }
 }
 
-/// The virtual address of load balancers, without its prefix length.
+/// Returns the load balancers' virtual IP address, without its prefix length.
 pub fn said_vip(engine: &Engine, vars: &Vars) -> Option<String> {
     let vip = said(engine, vars, "loadbalancer_vip")?;
     Some(vip.split('/').next().unwrap_or_default().to_owned())
@@ -30,18 +31,18 @@ pub fn bracketed(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
 
-/// Port of a server's supervisor.
+/// Returns the port of a server's supervisor.
 pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
     let port = said(engine, vars, "(config | default({}))['https-listen-port']");
     port.and_then(|port| port.parse().ok()).unwrap_or(SUPERVISOR_PORT)
 }
 
-/// URL of a supervisor.
+/// Returns the URL of a supervisor.
 pub fn server_url(address: &str, port: u16) -> String {
     format!("https://{}:{port}", bracketed(address))
 }
 
-/// Where the inventory says that a host is, for the other hosts.
+/// Returns the address at which other hosts reach this host, according to the inventory.
 pub fn said_address(engine: &Engine, name: &str, vars: &Vars) -> String {
     let address = said(engine, vars, "node_ip").or_else(|| said(engine, vars, "ansible_host"));
     address.unwrap_or_else(|| name.to_owned())

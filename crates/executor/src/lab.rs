@@ -1,4 +1,4 @@
-//! Asking a lab host's supervisor, from the executor that runs on that host.
+//! The client with which the executor on a lab host calls that host's supervisor.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -8,69 +8,70 @@ use std::time::Duration;
 use k3sup_rs_cluster::protocol::ServiceFacts;
 use serde::{Deserialize, Serialize};
 
-/// What the supervisor is asked.
+/// A request to the supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "lowercase")]
 pub enum Request {
-    /// Only tell how it is.
+    /// Reports the service's state without changing it.
     Status {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Start it if it does not run; answers when it is ready or has failed.
+    /// Starts the service unless it is running. Responds once it is ready or has failed.
     Start {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Stop it if it runs; answers when it has ended.
+    /// Stops the service if it is running. Responds once it has exited.
     Stop {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Stop and start.
+    /// Stops the service and starts it again.
     Restart {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Make it read its configuration again.
+    /// Makes the service reload its configuration.
     ReloadService {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Start it with the host.
+    /// Makes the service start with the host.
     Enable {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Do not start it with the host.
+    /// Prevents the service from starting with the host.
     Disable {
-        /// The service.
+        /// The service name.
         name: String,
     },
-    /// Units are read at each start, so there is nothing to do.
+    /// Reloads units. This is a no-op, because units are read on every start.
     Reload,
 }
 
-/// What the supervisor answers.
+/// The supervisor's response to a request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Response {
-    /// Why it could not be done.
+    /// The error message, if the request failed.
     pub error: Option<String>,
-    /// How the service is now; `None` after [`Request::Reload`].
+    /// The service's current state, or `None` after [`Request::Reload`].
     pub service: Option<ServiceFacts>,
 }
 
-/// Environment variable with a lab host's own directory, set for every command that it runs.
+/// The environment variable that holds a lab host's directory. It is set for every command that the
+/// host runs.
 pub const ROOT_VARIABLE: &str = "K3SUP_LAB_ROOT";
 
-/// The control socket of the supervisor of the host whose directory is `root`.
+/// Returns the path of the supervisor's control socket for the host whose directory is `root`.
 pub fn supervisor_socket(root: &Path) -> PathBuf {
     root.join("run/supervisor.sock")
 }
 
 
-/// Sends one request to the supervisor of the host whose directory is `root` and waits at most
-/// `timeout` for the answer.
+/// Sends one request to the supervisor of the host whose directory is `root`, and waits up to
+/// `timeout` for the response.
 pub fn call(root: &Path, request: &Request, timeout: Duration) -> io::Result<Response> {
     let mut stream = UnixStream::connect(supervisor_socket(root))?;
     stream.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
@@ -79,10 +80,10 @@ pub fn call(root: &Path, request: &Request, timeout: Duration) -> io::Result<Res
     stream.write_all(line.as_bytes())?;
     let mut answer = String::new();
     match BufReader::new(stream).read_line(&mut answer) {
-        Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the supervisor hung up")),
+        Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the supervisor closed the connection")),
         Ok(_) => Ok(serde_json::from_str(&answer)?),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, "the supervisor did not answer in time"))
+            Err(io::Error::new(io::ErrorKind::TimedOut, "the supervisor did not respond in time"))
         }
         Err(error) => Err(error),
     }

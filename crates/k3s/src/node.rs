@@ -67,8 +67,8 @@ pub(crate) fn describe_node(inputs: NodeInputs<'_>) -> K3sNode {
     K3sNode { duties: duties(engine, vars), ..node }
 }
 
-/// What a new node is called: as its host in the inventory, or, where that is only an address, as the
-/// host calls itself.
+/// Returns the name for a new node: its inventory name or, if that is only an IP address, the
+/// host's own name.
 fn name_of_new(name: &str, facts: &Facts) -> String {
     let own = facts.k3s.iter().find(|installed| installed.is_own);
     match own {
@@ -80,7 +80,7 @@ fn name_of_new(name: &str, facts: &Facts) -> String {
     }
 }
 
-/// What a server of K3s's does, by `server_role` and by its settings.
+/// Returns the components that a K3s server runs, according to `server_role` and its settings.
 pub fn duties(engine: &Engine, vars: &Vars) -> Duties {
     let said = engine.evaluate(&json!("{{ config | default({}) }}"), vars);
     let config = said.ok().and_then(|said| said.value.as_object().cloned()).unwrap_or_default();
@@ -90,12 +90,13 @@ pub fn duties(engine: &Engine, vars: &Vars) -> Duties {
     flags::duties(&config.into_iter().chain(own).collect())
 }
 
-/// The variable `server_role`, or what a server is without it.
+/// Returns the variable `server_role`, which defaults to `all`.
 pub(crate) fn said_role(engine: &Engine, vars: &Vars) -> String {
     said(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
 }
 
-/// Where a K3s node listens, beside the node's own address for the kubelet; a lab's node has none.
+/// Returns the addresses and ports that a K3s node listens on, including the kubelet's. A lab agent
+/// has none.
 pub(crate) fn k3s_listens(
     engine: &Engine,
     vars: &Vars,

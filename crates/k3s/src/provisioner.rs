@@ -76,7 +76,7 @@ impl Provisioner for K3sProvisioner {
             Some(diagnosis) => {
                 format!("{}: {}\nthe log of {service}:\n{lines}", diagnosis.cause, diagnosis.remedy)
             }
-            None => format!("the log of {service} (no known cause was found):\n{lines}"),
+            None => format!("the log of {service} (no known cause was recognized):\n{lines}"),
         })
     }
 

@@ -1,7 +1,7 @@
-//! Where nodes are: addresses, ports and paths, from what the inventory and a host's facts say.
+//! Derives a node's addresses, ports and paths from the inventory and the host's facts.
 //!
-//! Pure. Shared by runs and by commands that only look, so that both ask the same node. It knows
-//! nothing of what the nodes answer.
+//! This module performs no I/O and does not interpret responses. It is shared by runs and read-only
+//! commands, so that both query the same node.
 
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role};
@@ -12,7 +12,7 @@ use k3sup_rs_distribution::settings::{bracketed, said, said_address, server_port
 
 use crate::distribution::{node_reads, provisioner};
 
-/// Where a host's node is, and how it is asked.
+/// The location of a host's node and the means of querying it.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// Paths and names of the node.
@@ -21,16 +21,16 @@ pub struct Place {
     pub(crate) node_ip: String,
     /// Address and port of the supervisor, or of an agent's health endpoint.
     pub supervisor: String,
-    /// Port on which others reach a server's supervisor.
+    /// The port on which other nodes reach a server's supervisor.
     pub(crate) port: u16,
     /// Addresses and ports that the node listens on.
     pub(crate) listens: Vec<(String, u16)>,
-    /// The node is K3s's: how it is asked.
+    /// The details for querying the node, if it is a K3s node.
     pub k3s: Option<K3sNode>,
 }
 
 impl Place {
-    /// The place of the node of the host `name`, from what the inventory says and the facts say.
+    /// Locates the node on the host `name`, using inventory variables and facts.
     pub fn of(
         engine: &Engine,
         name: &str,
@@ -46,7 +46,7 @@ impl Place {
         let port = server_port(engine, vars);
         let url = server_url(&node_ip, port);
         let supervisor = match role {
-            // An agent's health endpoint is on loopback, which a lab host has an own address of.
+            // An agent's health endpoint is on loopback, where a lab host has its own address.
             Role::Agent if facts.lab_root.is_none() => format!("127.0.0.1:{AGENT_HEALTH_PORT}"),
             Role::Agent => format!("{}:{AGENT_HEALTH_PORT}", bracketed(&node_ip)),
             Role::Server | Role::LoadBalancer => url.trim_start_matches("https://").to_owned(),
@@ -64,27 +64,27 @@ impl Place {
         }
     }
 
-    /// What is looked at to know the node's state.
+    /// Returns the reads that observe the node's state.
     pub(crate) fn reads(&self) -> [Read; 2] {
         [self.disk_read(), self.cluster_read()]
     }
 
-    /// What tells which data its disk has.
+    /// Returns the read that reports which data is on the node's disk.
     pub fn disk_read(&self) -> Read {
         node_reads(self).disk()
     }
 
-    /// What waits until its node is ready.
+    /// Returns the read that waits until the node is ready.
     pub fn ready_read(&self, timeout_ms: u64) -> Read {
         node_reads(self).ready(timeout_ms)
     }
 
-    /// What is looked at to know how far the server's log goes.
+    /// Returns the read that reports the last position of the server's log.
     pub fn log_end_read(&self) -> Read {
         node_reads(self).log_end()
     }
 
-    /// What is looked at to know the cluster as this node sees it.
+    /// Returns the read that reports the cluster as this node sees it.
     pub fn cluster_read(&self) -> Read {
         node_reads(self).cluster()
     }

@@ -1,4 +1,4 @@
-//! Waits of a task, and what a service has to say for itself when they are in vain.
+//! Implements the waits of a task, and fetches a service's log when a wait fails.
 
 use std::time::{Duration, Instant};
 
@@ -13,26 +13,26 @@ use k3sup_rs_ansible::modules::{Until, Wait};
 use k3sup_rs_cluster::protocol::{Observed, Read};
 use k3sup_rs_ssh::RemoteError;
 
-/// How often a pause looks whether the run was interrupted.
+/// The interval at which a pause checks for an interruption.
 const PAUSE_LOOK: Duration = Duration::from_millis(100);
 
-/// How long a host that may be away has to answer.
+/// The response timeout for a host that may be offline.
 const AWAY_TIME: Duration = Duration::from_secs(20);
 
-/// How many lines of a service's log are shown when it failed.
+/// The number of log lines shown for a failed service.
 const LOG_LINES: u32 = 20;
 
-/// How a wait ended.
+/// The outcome of a wait.
 pub(super) struct Waited {
-    /// Well, or what is still missing.
+    /// `Ok`, or the unmet condition.
     pub(super) ended: Result<(), String>,
-    /// How long it took, in seconds.
+    /// The duration of the wait, in seconds.
     pub(super) seconds: u64,
-    /// What the last look adds to the task's result.
+    /// The fields that the last observation adds to the task's result.
     pub(super) said: Map<String, Json>,
 }
 
-/// Waits, one wait after another.
+/// Performs a chain of waits in order.
 pub(super) async fn wait_for(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -47,7 +47,7 @@ pub(super) async fn wait_for(
         ended = one(context, host, user, wait, &mut said).await?;
         next = wait.then.as_deref();
     }
-    // What was seen before the wait is old now.
+    // Observations from before the wait are now stale.
     if wait.through_cuts && ended.is_ok() {
         host.came_back(context, user).await?;
     } else {
@@ -70,7 +70,7 @@ async fn one(
         return Ok(Ok(()));
     }
     if let Until::Entered { echo } = wait.until {
-        // Where nobody is there to ask, it goes on.
+        // If there is no user to prompt, continue.
         let typed = context.ask(&wait.what, echo).unwrap_or_default();
         said.insert("user_input".to_owned(), typed.into());
         return Ok(Ok(()));
@@ -95,7 +95,8 @@ async fn one(
     }
 }
 
-/// One look; that the host is away is an answer where that may be.
+/// Performs one observation. If the wait allows the host to be offline, a lost connection counts as
+/// an unmet condition.
 async fn look(
     context: &Context<'_>,
     host: &mut HostRun,
@@ -113,7 +114,7 @@ async fn look(
     match tokio::time::timeout(AWAY_TIME, asked).await {
         Ok(Ok(answers)) => match answers.into_iter().next() {
             Some(answer) => Ok(answer.map_err(|error| error.message)),
-            None => Ok(Err("the host did not answer".to_owned())),
+            None => Ok(Err("the host returned no result".to_owned())),
         },
         Ok(Err(error)) => {
             host.leave_sessions();
@@ -121,12 +122,12 @@ async fn look(
         }
         Err(_) => {
             host.leave_sessions();
-            Ok(Err("the host does not answer".to_owned()))
+            Ok(Err("the host does not respond".to_owned()))
         }
     }
 }
 
-/// Lets time pass. Nobody who interrupts a run waits for the end of a pause.
+/// Sleeps for `time`, returning early if the run is interrupted.
 pub(super) async fn pause(context: &Context<'_>, time: Duration) {
     let begun = Instant::now();
     while !context.is_interrupted() && begun.elapsed() < time {
@@ -134,7 +135,7 @@ pub(super) async fn pause(context: &Context<'_>, time: Duration) {
     }
 }
 
-/// The service of the host's node.
+/// Returns the service name of the host's node.
 pub(super) fn node_service(host: &HostRun) -> String {
     let role = host.fleet.role.unwrap_or(Role::Server);
     match host.facts() {
@@ -143,7 +144,7 @@ pub(super) fn node_service(host: &HostRun) -> String {
     }
 }
 
-/// The last lines of a service's log.
+/// Returns the last lines of a service's log.
 pub(super) async fn service_log(
     context: &Context<'_>,
     host: &mut HostRun,

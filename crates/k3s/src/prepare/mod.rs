@@ -1,5 +1,5 @@
-//! What a run on real K3s needs beside its playbooks: the settings of each host, checked before
-//! anything is changed, and the K3s to put on it.
+//! Prepares a run on K3s: validates each host's settings before anything is changed, and selects
+//! the K3s to install on it.
 
 mod cgroups;
 mod download;
@@ -29,7 +29,7 @@ use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
 
 const K3S: Distribution = Distribution::K3s;
 
-/// What the inventory says of a host's K3s.
+/// The inventory's K3s settings for a host.
 struct Host {
     name: String,
     role: Role,
@@ -38,9 +38,10 @@ struct Host {
     endpoint: String,
     architecture: String,
     said: Said,
-    /// The TLS files of the external datastore, by name; empty texts for none.
+    /// The TLS files of the external datastore, keyed by variable name. An unset file is an empty
+    /// string.
     datastore: Json,
-    /// What is known of a K3s that somebody else installed.
+    /// The variables that describe a K3s installed by another tool.
     installed: BTreeMap<String, Var>,
     /// The names in `config` that the K3s on the host is not configured with yet.
     new_settings: Vec<String>,
@@ -64,11 +65,11 @@ impl<'a> ReleasePlanner<'a> {
         hosts.iter().any(has_endpoint) || self.has_datastore()
     }
 
-    /// Looks at the settings of all hosts whose facts are known, and gives each the variables
-    /// `k3s_config` and `k3s_source`.
+    /// Validates the settings of all hosts whose facts are known, and sets their `k3s_config` and
+    /// `k3s_source` variables.
     ///
     /// # Errors
-    /// Settings that `config` may not have; no K3s to be had.
+    /// Returns an error if `config` has forbidden settings or no K3s binary is available.
     pub(crate) async fn prepare_k3s(&mut self, installs: bool) -> Result<Preparation, Failure> {
         let hosts = self.k3s_hosts()?;
         check(&hosts)?;
@@ -84,7 +85,7 @@ impl<'a> ReleasePlanner<'a> {
             hosts: Vec::new(),
         };
         let mut sources = Sources::new(self.run.is_check_mode());
-        // Where nobody installs K3s it does not have to be there.
+        // A run that does not install K3s needs no binary.
         let choices = if installs {
             let choices = self.choose_k3s(&hosts, &mut sources).await?;
             self.judge_k3s(&hosts, &choices, external)?;
@@ -124,13 +125,13 @@ impl<'a> ReleasePlanner<'a> {
         Ok(preparation)
     }
 
-    /// Whether any server has an external datastore by the inventory, also when nothing is known of
-    /// it because it is away.
+    /// Returns whether the inventory gives any server an external datastore, including servers that
+    /// are offline.
     fn has_datastore(&self) -> bool {
         let hosts = self.run.hosts_with_vars().into_iter();
         hosts.filter(|(host, _)| host.role == Some(Role::Server)).any(|(_, vars)| {
             let said = value(self.run.engine(), &vars, "datastore_endpoint | default('')");
-            // What cannot be told before the host answers is told when it does.
+            // A value that depends on the host's facts is evaluated once the host responds.
             said.is_ok_and(|(endpoint, _)| endpoint.as_str().is_some_and(|text| !text.is_empty()))
         })
     }
@@ -154,7 +155,8 @@ impl<'a> ReleasePlanner<'a> {
                 let server_role = said_role(engine, &vars);
                 let own = flags::of_server_role(&server_role).ok_or_else(|| {
                     bad(format!(
-                        "`server_role` is `all`, `etcd` or `control-plane`, found `{server_role}`"
+                        "`server_role` must be `all`, `etcd` or `control-plane`, found \
+                             `{server_role}`"
                     ))
                 })?;
                 config.extend(own.iter().map(|key| ((*key).to_owned(), Json::Bool(true))));
@@ -212,7 +214,7 @@ fn value(engine: &Engine, vars: &Vars, expression: &str) -> Result<(Json, bool),
     Ok((evaluated.value, evaluated.secret))
 }
 
-/// Settings that must be equal on all servers and are not.
+/// Returns the settings that must be equal on all servers but differ.
 fn differences(hosts: &[Host]) -> Vec<String> {
     let servers = || hosts.iter().filter(|host| host.role == Role::Server);
     let configs: Vec<(&str, &Map<String, Json>)> =
@@ -221,7 +223,7 @@ fn differences(hosts: &[Host]) -> Vec<String> {
     let mut endpoints: Vec<&str> = servers().map(|host| host.endpoint.as_str()).collect();
     endpoints.dedup();
     if endpoints.len() > 1 {
-        // Not repeated: a password may be in it.
+        // Do not print the value, because it may contain a password.
         found.push("`datastore_endpoint` must be equal on all servers".to_owned());
     }
     found
@@ -229,10 +231,10 @@ fn differences(hosts: &[Host]) -> Vec<String> {
 
 fn refused(findings: &[String]) -> Failure {
     Failure::new(ExitCode::BadInput, findings.join("\n"))
-        .hint("nothing was touched; `config` is documented in docs/k3s.md")
+        .hint("nothing was changed; `config` is documented in docs/k3s.md")
 }
 
-/// All that is wrong with the settings of single hosts, at once.
+/// Validates each host's settings and reports all problems at once.
 fn check(hosts: &[Host]) -> Result<(), Failure> {
     let mut findings: Vec<String> = Vec::new();
     for host in hosts {
@@ -247,7 +249,7 @@ fn check(hosts: &[Host]) -> Result<(), Failure> {
     if findings.is_empty() { Ok(()) } else { Err(refused(&findings)) }
 }
 
-/// What is wrong with the address of a datastore, which K3s takes as `<scheme>://<authority>`.
+/// Returns the problem with a datastore address, if any. K3s expects `<scheme>://<authority>`.
 fn endpoint_problem(endpoint: &str) -> Option<String> {
     const SCHEMES: [&str; 6] = ["postgres", "postgresql", "mysql", "http", "https", "nats"];
     if endpoint.is_empty() {
@@ -256,7 +258,8 @@ fn endpoint_problem(endpoint: &str) -> Option<String> {
     match endpoint.split_once("://") {
         Some((scheme, rest)) if SCHEMES.contains(&scheme) && !rest.is_empty() => None,
         Some(("sqlite", _)) => Some(
-            "`datastore_endpoint`: SQLite is a file of one server; leave it out for embedded etcd"
+            "`datastore_endpoint`: SQLite is local to one server; omit the setting to use \
+                 embedded etcd"
                 .to_owned(),
         ),
         _ => Some(

@@ -1,8 +1,8 @@
-//! The small supervisor of a lab host, in the place of systemd.
+//! A small service supervisor that replaces systemd on a lab host.
 //!
-//! It starts the services of `<root>/etc/systemd/system/NAME.service`, waits until they say that
-//! they are ready, starts them again when they end, and answers on a Unix socket: one JSON line in,
-//! one out. What is enabled starts with the host.
+//! It starts the services defined in `<root>/etc/systemd/system/NAME.service`, waits until they
+//! report readiness and restarts them when they exit. It listens on a Unix socket, with one line of
+//! JSON per request and per response. Enabled services start with the host.
 
 mod service;
 
@@ -35,7 +35,7 @@ impl Supervisor {
         Arc::new(Self { paths, services: Mutex::default() })
     }
 
-    /// Starts what is enabled, without waiting for readiness.
+    /// Starts the enabled services without waiting for readiness.
     pub(super) async fn start_enabled(&self) {
         let wants = self.paths.unit_dir().join("multi-user.target.wants");
         let Ok(entries) = std::fs::read_dir(wants) else { return };
@@ -47,10 +47,10 @@ impl Supervisor {
         }
     }
 
-    /// Answers on the control socket until the process ends.
+    /// Serves the control socket until the process exits.
     pub(super) async fn serve(self: Arc<Self>) -> Result<(), LabError> {
         let socket = supervisor_socket(&self.paths.root);
-        // What a killed host left behind would be in the way.
+        // Remove a stale socket left by a killed host.
         let _ = std::fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket).map_err(LabError::io(&socket))?;
         loop {
@@ -60,7 +60,7 @@ impl Supervisor {
         }
     }
 
-    /// One request per line until the caller hangs up.
+    /// Handles one request per line until the client disconnects.
     async fn converse(&self, stream: UnixStream) {
         let (reader, mut writer) = stream.into_split();
         let mut lines = BufReader::new(reader).lines();
@@ -137,7 +137,7 @@ impl Supervisor {
         Arc::clone(services.entry(name.to_owned()).or_insert_with(make))
     }
 
-    /// Stops all services in an orderly way.
+    /// Stops all services gracefully.
     pub(super) async fn stop_all(&self) {
         let services: Vec<_> = self.services.lock().await.values().cloned().collect();
         futures::future::join_all(services.iter().map(|service| service.stop())).await;

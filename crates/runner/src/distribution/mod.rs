@@ -61,7 +61,7 @@ pub(crate) fn playbook(library: &Library, distribution: Distribution, name: &str
     let playbook = library.playbook(name).map_err(bad_input)?;
     if playbook.origin == "built in" {
         let reason = format!("{name} is not available for `distribution: {folder}`");
-        return Err(bad_input(reason).hint("use site.yml (`up`) or reset.yml (`reset`)"));
+        return Err(bad_input(reason).hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
     }
     Ok(playbook)
 }
