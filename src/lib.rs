@@ -18,6 +18,7 @@ pub mod report;
 pub use k3sup_rs_base::{cluster, error, limits, pki, secret, vault, version, yaml};
 pub use k3sup_rs_hosts::{control, host, lab, remote, run};
 pub use k3sup_rs_node::{etcd, node};
+pub use k3sup_rs_ops as ops;
 pub use k3sup_rs_plan::{inventory, modules, plan, playbook, template};
 pub use k3sup_rs_store::{raft, rpc, store};
 

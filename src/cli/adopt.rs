@@ -12,6 +12,7 @@ use super::{clusters, output};
 use crate::cluster::k3s::adopted::{self, Adopted, Node};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Inventory, Source, Sources, is_secret_name};
+use crate::ops::inventory_source::address_and_port;
 use crate::pki::files;
 use crate::run::reach::Asked;
 use crate::secret::Secret;
@@ -94,23 +95,6 @@ impl Args {
         let named = stem.map(|stem| stem.trim_matches('-').to_owned());
         let named = named.filter(|name| !["", "inventory", "hosts"].contains(&name.as_str()));
         self.name.clone().or(named).unwrap_or_else(|| "default".to_owned())
-    }
-}
-
-/// `HOST[:PORT]`; an address of IPv6 with a port is in brackets.
-pub(super) fn address_and_port(place: &str) -> Option<(&str, Option<u16>)> {
-    if place.parse::<std::net::Ipv6Addr>().is_ok() {
-        return Some((place, None));
-    }
-    if let Some((address, rest)) = place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        return match rest.strip_prefix(':') {
-            Some(port) => Some((address, Some(port.parse().ok()?))),
-            None => rest.is_empty().then_some((address, None)),
-        };
-    }
-    match place.split_once(':') {
-        Some((address, port)) => Some((address, Some(port.parse().ok()?))),
-        None => (!place.is_empty()).then_some((place, None)),
     }
 }
 

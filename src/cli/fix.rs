@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::work::Work;
 use super::{ask, output, target};
 use crate::cluster::checks::Finding;
 use crate::cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Host, Inventory};
+use crate::ops::operation::ActiveOperation as Work;
 use crate::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
 use crate::remote::{RemoteError, Session};
 use crate::run::reach::Reach;

@@ -1,20 +1,21 @@
 //! `k3sup-rs inventory`: what an inventory says, like `ansible-inventory`. Secrets are masked.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use serde_json::{Map, Value as Json, json};
 
 use super::output::{self, Format};
+use super::playbook;
 use super::vault::VaultArgs;
-use super::{given, playbook};
 use crate::cluster::layout::Role;
-use crate::control::ControlMachine;
 use crate::error::{ExitCode, Failure};
-use crate::inventory::{Connection, Host, Inventory, Need, Request};
+use crate::inventory::{Connection, Host, Inventory, Need};
+use crate::ops::inventory_source;
+#[doc(hidden)]
+pub use crate::ops::inventory_source::failure;
 use crate::secret::MASK;
-use crate::template::{Engine, Outside, Var};
-use crate::yaml::{Finding, report};
+use crate::template::{Engine, Var};
+use crate::yaml::report;
 
 /// Which inventory, for all commands that need one.
 #[derive(Clone, Debug, clap::Args)]
@@ -59,24 +60,7 @@ pub fn read(
     playbook_dir: Option<&Path>,
     need: Need,
 ) -> Result<Inventory, Failure> {
-    let machine = ControlMachine::new(vault.vault()?, playbook_dir.unwrap_or(Path::new(".")));
-    let outside: Option<Arc<dyn Outside>> = Some(Arc::new(machine));
-    let extra =
-        Inventory::extra_vars_with(extra_vars, outside.clone()).map_err(|all| failure(&all))?;
-    let playbook_dir = playbook_dir.map(Path::to_owned);
-    let texts = given::texts(sources, need)?;
-    let request = Request { sources: sources.to_vec(), texts, extra, playbook_dir, need, outside };
-    Inventory::read(request).map_err(|all| failure(&all))
-}
-
-/// All findings as one failure, one line each.
-pub fn failure(findings: &[Finding]) -> Failure {
-    let text = report(findings);
-    let message = match findings {
-        [_] => text,
-        _ => format!("{} findings\n{text}", text.lines().count()),
-    };
-    Failure::new(ExitCode::BadInput, message)
+    inventory_source::read(sources, extra_vars, vault.vault()?, playbook_dir, need)
 }
 
 /// Arguments of the command.

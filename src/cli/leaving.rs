@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::output::{self, Format};
 use super::playbook::{self, Purpose, RunArgs};
-use super::{server_wait, target};
+use super::target;
 use crate::cluster::layout::{Distribution, Role};
 use crate::cluster::members::{self, Leaving};
 use crate::cluster::safety::SafetyFinding;
@@ -53,7 +53,9 @@ pub(super) async fn judge(run: &RunArgs, node: &str) -> Result<Leaver, Failure> 
     }
     let asked = run.passwords.ask()?;
     let reach = look(&inventory, &asked, run);
-    let answering = server_wait::answering_server(&inventory, &reach).await.map_err(|failure| {
+    let answering = crate::ops::server::wait_for_active(&run.context(), &inventory, &reach)
+        .await
+        .map_err(|failure| {
         failure.hint("`k3sup-rs up` starts what is down; without a quorum, `k3sup-rs recover`")
     })?;
     let view = answering.view;

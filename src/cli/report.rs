@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use super::certificate::check;
 use super::target::{self, Target};
-use super::{clusters, output, runs};
+use super::{clusters, output};
 use crate::cluster::layout::Role;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Connection;
@@ -69,7 +69,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         balancers: balancers.collect(),
         certificates,
         silent,
-        runs: runs::of(Some(&inventory.cluster_name), RUNS_MAX)?,
+        runs: crate::ops::journal::list(Some(&inventory.cluster_name), RUNS_MAX)?,
         drill: drill(&inventory.cluster_name)?,
         cluster: inventory.cluster_name,
     };

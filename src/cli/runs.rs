@@ -1,19 +1,13 @@
 //! `k3sup-rs runs`: what was done from this machine, by whom, and how it came out.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use etcetera::BaseStrategy;
-
 use super::output::{self, Format};
-use super::{clusters, target};
 use crate::error::{ExitCode, Failure};
-use crate::inventory::Inventory;
+use crate::ops::journal;
 use crate::report::style::Style;
 use crate::report::text::{Detail, lines};
-use crate::run::history::{self, Outcome, Record, Story};
-use crate::run::operator::owner;
-use crate::run::{Beginning, Journal};
+use crate::run::history::{Outcome, Record, Story};
 
 /// What to do with the runs.
 #[derive(Debug, clap::Subcommand)]
@@ -70,56 +64,12 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-/// The first line of the journal of a run that begins now.
-pub(super) fn beginning(
-    id: &str,
-    what: String,
-    inventory_file: &Path,
-    inventory: &Inventory,
-) -> Beginning {
-    // Hosts of the command line and standard input are no files.
-    let path = Some(inventory_file).filter(|path| path.exists());
-    let path = path.and_then(|path| std::path::absolute(path).ok());
-    let path = path.unwrap_or_else(|| inventory_file.to_owned());
-    Beginning {
-        id: id.to_owned(),
-        what,
-        inventory: path.display().to_string(),
-        cluster: inventory.cluster_name.clone(),
-        by: owner(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    }
-}
-
-/// Begins a run's journal where [`run`] finds it.
-pub(super) fn begin(beginning: &Beginning) -> Result<Journal, Failure> {
-    let directory = directory()?;
-    Journal::begin(&directory, beginning).map_err(|error| clusters::failed(&directory, &error))
-}
-
-/// `$XDG_STATE_HOME/k3sup-rs/runs`.
-fn directory() -> Result<PathBuf, Failure> {
-    let base = etcetera::choose_base_strategy()
-        .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))?;
-    let state = base.state_dir().unwrap_or_else(|| base.data_dir());
-    Ok(state.join("k3sup-rs/runs"))
-}
-
 fn ls(args: &Ls) -> Result<(), Failure> {
-    let records = of(args.cluster.as_deref(), args.limit)?;
+    let records = journal::list(args.cluster.as_deref(), args.limit)?;
     match args.output {
         Format::Json => output::json(&records),
-        Format::Text => output::line(&table(&records, target::now_unix_s())),
+        Format::Text => output::line(&table(&records, journal::now_unix_s())),
     }
-}
-
-/// The last `limit` runs, the newest first; those on one cluster where one is named.
-pub(super) fn of(cluster: Option<&str>, limit: usize) -> Result<Vec<Record>, Failure> {
-    let directory = directory()?;
-    let records =
-        history::list(&directory).map_err(|error| clusters::failed(&directory, &error))?;
-    let wanted = |run: &Record| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
-    Ok(records.into_iter().filter(wanted).take(limit).collect())
 }
 
 fn table(records: &[Record], now_unix_s: u64) -> String {
@@ -159,10 +109,7 @@ fn result(record: &Record) -> String {
 }
 
 fn show(args: &Show) -> Result<(), Failure> {
-    let directory = directory()?;
-    let story = history::story(&directory, &args.run)
-        .map_err(|error| clusters::failed(&directory, &error))?;
-    let Some(story) = story else {
+    let Some(story) = journal::read(&args.run)? else {
         let message = format!("there is no run `{}`, or several begin so", args.run);
         return Err(Failure::new(ExitCode::BadInput, message).hint("k3sup-rs runs ls"));
     };

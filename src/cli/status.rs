@@ -9,13 +9,13 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::output::{self, Format};
-use super::server_session::ServerSession;
 use super::target::{self, Target};
 use crate::cluster::layout::Distribution;
 use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::ClusterView;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Host, Inventory};
+use crate::ops::server::ServerSession;
 use crate::protocol::{Measure, Measured};
 use crate::report;
 use crate::run::reach::Reach;

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::output::{self, Format};
 use super::playbook::{self, Purpose, RunArgs};
-use super::{ask, leaving, server_wait};
+use super::{ask, leaving};
 use crate::cluster::layout::Distribution;
 use crate::cluster::rolling::skew::{self, NodeVersion, Store, Version};
 use crate::cluster::view::ClusterView;
@@ -64,7 +64,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let asked = run.passwords.ask()?;
     let reach = Reach::new(&inventory, &asked, false, Arc::new(|_, _| {}))
         .with_binaries(run.bin_dir.as_deref());
-    let answering = server_wait::answering_server(&inventory, &reach).await.map_err(|failure| {
+    let answering = crate::ops::server::wait_for_active(&run.context(), &inventory, &reach)
+        .await
+        .map_err(|failure| {
         failure.hint("`k3sup-rs up` starts what is down; an upgrade wants a cluster that works")
     })?;
     let view = answering.view;

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use super::{clusters, target};
 use crate::cluster::layout::Layout;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
@@ -10,6 +9,7 @@ use crate::pki::files;
 use crate::protocol::{Observed, Read};
 use crate::remote::Session;
 use crate::run::reach::Reach;
+use crate::{cluster_state, server};
 
 /// Name of each file in the bundle, and where it comes from on a server, under its data directory.
 /// The first that is there counts.
@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Fetches the bundle from a server that answers, with the endpoints of all members.
 pub async fn refresh(inventory: &Inventory, reach: &Reach) -> Result<(), Failure> {
-    let mut server = target::view_of_any(inventory, reach).await?;
+    let mut server = server::find_active(inventory, reach).await?;
     let mut endpoints: Vec<String> =
         server.view.members.iter().flat_map(|member| member.client_urls.clone()).collect();
     // Loopback is for the servers themselves. A lab's addresses are loopback, too, but not this.
@@ -47,7 +47,7 @@ pub async fn fetch(
     };
     let reads = session.read(FILES.iter().map(read).collect()).await;
     let answers = reads.map_err(|error| failed(&error.to_string()))?;
-    let dir = clusters::private_directory(cluster)?;
+    let dir = cluster_state::private_directory(cluster)?;
     let mut kept: Vec<&str> = Vec::new();
     for (index, ((name, _), answer)) in FILES.iter().zip(answers).enumerate() {
         if kept.contains(name) {
@@ -67,7 +67,7 @@ pub async fn fetch(
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
-    files::write_private(path, content).map_err(|error| clusters::failed(path, &error))
+    files::write_private(path, content).map_err(|error| cluster_state::io_failure(path, &error))
 }
 
 fn failed(reason: &str) -> Failure {
@@ -87,17 +87,6 @@ fn environment(dir: &Path, endpoints: &[String]) -> String {
         file("client.crt"),
         file("client.key"),
     )
-}
-
-/// What to type once the cluster `name` is up.
-pub fn how_to_reach(inventory_file: &Path, name: &str) -> Result<String, Failure> {
-    let env = clusters::directory(name)?.join("etcdctl.env");
-    let env = env.to_string_lossy();
-    let inventory = inventory_file.to_string_lossy();
-    let (env, inventory) = (shell_words::quote(&env), shell_words::quote(&inventory));
-    Ok(format!(
-        "To look at it and to use its store:\n  k3sup-rs status -i {inventory}\n  k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"
-    ))
 }
 
 #[cfg(test)]

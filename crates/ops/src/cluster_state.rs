@@ -30,9 +30,9 @@ fn next_token_file(name: &str) -> Result<PathBuf, Failure> {
 
 /// The token that a rotation under way is about, else `given`, else a new one; kept before any host
 /// is touched, so that it is not lost with the run.
-pub(super) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
+pub fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
     let path = next_token_file(name)?;
-    let kept = files::read_private(&path).map_err(|error| failed(&path, &error))?;
+    let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     let kept = kept.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim()));
     match (kept, given) {
         (Some(kept), Some(given)) if kept != given => {
@@ -49,22 +49,22 @@ pub(super) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Fa
             };
             private_directory(name)?;
             files::write_private(&path, new.expose().as_bytes())
-                .map_err(|error| failed(&path, &error))?;
+                .map_err(|error| io_failure(&path, &error))?;
             Ok(new)
         }
     }
 }
 
 /// Puts the new token in the place of the old one, which is kept beside it; says where.
-pub(super) fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
+pub fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
     let (path, next) = (token_file(name)?, next_token_file(name)?);
-    let old = path.with_file_name(format!("token.old-{}", super::target::now_unix_s()));
+    let old = path.with_file_name(format!("token.old-{}", crate::journal::now_unix_s()));
     match std::fs::rename(&path, &old) {
         // An earlier attempt ended here.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        other => other.map_err(|error| failed(&path, &error))?,
+        other => other.map_err(|error| io_failure(&path, &error))?,
     }
-    std::fs::rename(&next, &path).map_err(|error| failed(&next, &error))?;
+    std::fs::rename(&next, &path).map_err(|error| io_failure(&next, &error))?;
     Ok(old)
 }
 
@@ -80,7 +80,7 @@ pub fn known_token(inventory: &Inventory) -> Result<Option<Secret>, Failure> {
             .hint("end it: `k3sup-rs token rotate` with the same inventory"));
     }
     let path = token_file(&inventory.cluster_name)?;
-    let text = files::read_private(&path).map_err(|error| failed(&path, &error))?;
+    let text = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     Ok(text.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim())))
 }
 
@@ -95,30 +95,30 @@ pub fn token(inventory: &Inventory) -> Result<Secret, Failure> {
         generate_password().map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
     private_directory(&inventory.cluster_name)?;
     files::write_private(&path, token.expose().as_bytes())
-        .map_err(|error| failed(&path, &error))?;
+        .map_err(|error| io_failure(&path, &error))?;
     Ok(token)
 }
 
 /// Takes the CA's hash out of the token that is kept: the cluster is about to get another CA.
-pub(super) fn forget_ca(name: &str) -> Result<(), Failure> {
+pub fn forget_ca(name: &str) -> Result<(), Failure> {
     let path = token_file(name)?;
-    let kept = files::read_private(&path).map_err(|error| failed(&path, &error))?;
+    let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     let Some(token) = kept.and_then(|text| crate::pki::Token::parse(&text).ok()) else {
         return Ok(());
     };
     files::write_private(&path, token.password.expose().as_bytes())
-        .map_err(|error| failed(&path, &error))
+        .map_err(|error| io_failure(&path, &error))
 }
 
 /// Makes the cluster's directory, 0700.
 pub fn private_directory(name: &str) -> Result<PathBuf, Failure> {
     let dir = directory(name)?;
-    files::private_directory(&dir).map_err(|error| failed(&dir, &error))?;
+    files::private_directory(&dir).map_err(|error| io_failure(&dir, &error))?;
     Ok(dir)
 }
 
 /// An I/O error with the path it is about.
-pub fn failed(path: &Path, error: &std::io::Error) -> Failure {
+pub fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
     let failure = Failure::new(ExitCode::Error, format!("{}: {error}", path.display()));
     if error.kind() == std::io::ErrorKind::NotFound {
         return failure;

@@ -4,14 +4,20 @@
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Map, Value as Json, json};
 
-use super::adopt::address_and_port;
+use crate::control::ControlMachine;
 use crate::error::{ExitCode, Failure};
-use crate::inventory::{Need, is_secret_name};
+use crate::inventory::{Inventory, Need, Request, is_secret_name};
 use crate::limits::YAML_BYTES_MAX;
+use crate::template::Outside;
+use crate::vault::Vault;
+use crate::yaml::{Finding, report};
+
+/// The inventory that is used when none is named.
+pub const DEFAULT_INVENTORY: &str = "inventory.yaml";
 
 /// What stands for standard input.
 const STDIN: &str = "-";
@@ -26,8 +32,53 @@ const INVENTORIES: [&str; 2] = ["inventory", "ansible_inventory"];
 const ADDRESSES: [&str; 6] =
     ["ansible_host", "public_ip", "ipv4_address", "ip", "address", "private_ip"];
 
+/// Reads inventories, with the variables beside a playbook if there is one.
+pub fn read(
+    sources: &[String],
+    extra_vars: &[String],
+    vault: Vault,
+    playbook_dir: Option<&Path>,
+    need: Need,
+) -> Result<Inventory, Failure> {
+    let machine = ControlMachine::new(vault, playbook_dir.unwrap_or(Path::new(".")));
+    let outside: Option<Arc<dyn Outside>> = Some(Arc::new(machine));
+    let extra =
+        Inventory::extra_vars_with(extra_vars, outside.clone()).map_err(|all| failure(&all))?;
+    let playbook_dir = playbook_dir.map(Path::to_owned);
+    let texts = texts(sources, need)?;
+    let request = Request { sources: sources.to_vec(), texts, extra, playbook_dir, need, outside };
+    Inventory::read(request).map_err(|all| failure(&all))
+}
+
+/// All findings as one failure, one line each.
+pub fn failure(findings: &[Finding]) -> Failure {
+    let text = report(findings);
+    let message = match findings {
+        [_] => text,
+        _ => format!("{} findings\n{text}", text.lines().count()),
+    };
+    Failure::new(ExitCode::BadInput, message)
+}
+
+/// `HOST[:PORT]`; an address of IPv6 with a port is in brackets.
+pub fn address_and_port(place: &str) -> Option<(&str, Option<u16>)> {
+    if place.parse::<std::net::Ipv6Addr>().is_ok() {
+        return Some((place, None));
+    }
+    if let Some((address, rest)) = place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        return match rest.strip_prefix(':') {
+            Some(port) => Some((address, Some(port.parse().ok()?))),
+            None => rest.is_empty().then_some((address, None)),
+        };
+    }
+    match place.split_once(':') {
+        Some((address, port)) => Some((address, Some(port.parse().ok()?))),
+        None => (!place.is_empty()).then_some((place, None)),
+    }
+}
+
 /// The texts of those `sources` that are no files, by what stands for them.
-pub(super) fn texts(sources: &[String], need: Need) -> Result<BTreeMap<String, String>, Failure> {
+fn texts(sources: &[String], need: Need) -> Result<BTreeMap<String, String>, Failure> {
     let mut texts = BTreeMap::new();
     for source in sources {
         let text = if source == STDIN {
@@ -248,7 +299,7 @@ fn bad(why: impl Into<String>) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inventory::{Connection, ExtraVars, Inventory, Request};
+    use crate::inventory::{Connection, ExtraVars};
 
     fn read(source: &str, text: String) -> Inventory {
         let texts = BTreeMap::from([(source.to_owned(), text)]);

@@ -1,42 +1,40 @@
-//! What verbs share that change hosts without a playbook: the operators' lock on the servers, and a
-//! journal that `runs` reads.
+//! The journal and the cluster lock of an operation that changes hosts without a playbook.
 
 use std::path::Path;
 
-use super::{playbook, runs};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
+use crate::journal;
 use crate::protocol::{HostError, HostErrorKind, Observed};
 use crate::remote::{RemoteError, Session};
 use crate::run::event::{Event, EventSink, Status, TaskResult};
 use crate::run::{Ending, Journal, VerbLock};
 
-/// One piece of work: its name, and its journal.
-pub(super) struct Work {
+/// An operation in progress, which owns a journal and can lock servers.
+pub struct ActiveOperation {
     id: String,
     purpose: String,
     steal: bool,
     journal: Journal,
 }
 
-impl Work {
+impl ActiveOperation {
     /// Begins the journal of `what` (`snapshot save`). `steal`: a lock that another operator holds is
     /// taken over.
-    pub(super) fn begin(
+    pub fn begin(
         what: &str,
         inventory_file: &Path,
         inventory: &Inventory,
         steal: bool,
     ) -> Result<Self, Failure> {
-        let (id, _) = playbook::run_id();
-        let beginning = runs::beginning(&id, what.to_owned(), inventory_file, inventory);
-        let mut journal = runs::begin(&beginning)?;
+        let (id, _) = journal::new_run_id();
+        let mut journal = journal::start(&id, what.to_owned(), inventory_file, inventory)?;
         journal.event(&Event::Run { id: id.clone(), playbook: what.to_owned(), check: false });
         Ok(Self { id, purpose: what.to_owned(), steal, journal })
     }
 
     /// Notes what was done on a host, or why it was not.
-    pub(super) fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
+    pub fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
         let (status, message) = match done {
             Ok(message) => (Status::Changed, message),
             Err(message) => (Status::Failed, Some(message)),
@@ -48,7 +46,7 @@ impl Work {
     }
 
     /// Notes how it came out, and gives that on.
-    pub(super) fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
+    pub fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
         let ending = match &done {
             Ok(_) => Ending::default(),
             Err(failure) => {
@@ -63,7 +61,7 @@ impl Work {
     ///
     /// # Errors
     /// Another one has it, or the host cannot be asked.
-    pub(super) async fn lock(
+    pub async fn lock(
         &mut self,
         name: &str,
         session: &mut dyn Session,
@@ -90,7 +88,7 @@ impl Work {
     }
 
     /// Gives it back. A host that is lost lets it run out.
-    pub(super) async fn unlock(&self, session: &mut dyn Session, root: &str) {
+    pub async fn unlock(&self, session: &mut dyn Session, root: &str) {
         let _ = session.change(vec![VerbLock::give_back(root, &self.id)]).await;
     }
 }

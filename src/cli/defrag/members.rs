@@ -4,11 +4,11 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::cli::output;
-use crate::cli::server_session::ServerSession;
-use crate::cli::work::Work;
 use crate::cluster::view::Datastore;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Host, Inventory};
+use crate::ops::operation::ActiveOperation as Work;
+use crate::ops::server::ServerSession;
 use crate::protocol::{
     Change, Measure, Measured, Observed, Read, StoreEndpoint, StoreMaintenance, StoreStatus,
 };

@@ -133,7 +133,8 @@ impl Args {
             let wrong =
                 || bad(format!("--server-url {url}: write it like https://api.example.com:6443"));
             let place = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
-            let (name, port) = adopt::address_and_port(place).ok_or_else(wrong)?;
+            let (name, port) =
+                crate::ops::inventory_source::address_and_port(place).ok_or_else(wrong)?;
             vars.insert("api_endpoint".to_owned(), name.into());
             vars.insert("api_port".to_owned(), port.unwrap_or(443).into());
         }

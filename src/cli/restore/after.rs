@@ -8,7 +8,6 @@ use futures::future::join_all;
 
 use super::super::output::{self, Format};
 use super::super::snapshot::NewSnapshot;
-use super::super::work::Work;
 use super::Verb;
 use super::drive::Drive;
 use super::hosts::{Server, Servers};
@@ -18,6 +17,7 @@ use crate::cluster::restore::Seen;
 use crate::cluster::snapshots::SAFETY_BASE;
 use crate::cluster::view::{ClusterView, NodeView};
 use crate::error::{ExitCode, Failure};
+use crate::ops::operation::ActiveOperation as Work;
 use crate::protocol::{Change, Observed, Read};
 
 /// How long a node may be silent until it counts as gone: beyond what a heartbeat counts.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use super::places::{Found, Places, S3, Server};
-use super::settings::settings;
+use super::settings;
 use super::{Common, Hold};
 use crate::cli::{ask, clusters, output, token as tokens};
 use crate::cluster::snapshots::{SnapshotView, is_safety};

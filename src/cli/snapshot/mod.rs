@@ -7,22 +7,21 @@ mod push;
 mod remove;
 mod request;
 mod save;
-mod settings;
 mod show;
 
 use std::sync::Arc;
 
 use super::output::{self, Format};
 use super::target::Target;
-use super::work::Work;
 use crate::error::Failure;
 use crate::inventory::Inventory;
+use crate::ops::operation::ActiveOperation as Work;
 use crate::run::reach::Reach;
 
+pub use crate::ops::snapshot::{SnapshotSettings, settings};
 pub use bundle_key::BundleKey;
 pub(super) use places::notes;
 pub(super) use request::NewSnapshot;
-pub use settings::{SnapshotSettings, settings};
 
 /// What to do with a cluster's snapshots.
 #[derive(Debug, clap::Subcommand)]

@@ -5,14 +5,14 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::settings::SnapshotSettings;
+use super::SnapshotSettings;
 use crate::cli::target;
-use crate::cli::work::Work;
 use crate::cluster::layout::{Distribution, Role, kept};
 use crate::cluster::snapshots::SnapshotView;
 use crate::error::{ExitCode, Failure, chain};
 use crate::inventory::{Host, Inventory};
 use crate::node::snapshots::s3::Bucket;
+use crate::ops::operation::ActiveOperation as Work;
 use crate::protocol::{Change, FileContent, Observed, Read};
 use crate::remote::Session;
 use crate::run::address::Place;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use super::places::{Places, Server, called, directory_of, put};
-use super::settings::settings;
+use super::settings;
 use super::{BundleKey, Common, Hold};
 use crate::cli::output::{Format, bytes as shown_bytes};
 use crate::cli::{clusters, output};

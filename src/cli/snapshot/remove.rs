@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use super::places::{Found, Places, S3};
-use super::settings::settings;
+use super::settings;
 use super::{Common, Hold};
 use crate::cli::ask;
 use crate::cli::output::{self, Format};
-use crate::cli::work::Work;
 use crate::cluster::snapshots::expired;
 use crate::error::{ExitCode, Failure, chain};
+use crate::ops::operation::ActiveOperation as Work;
 use crate::protocol::Change;
 
 /// Which ones go.

@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::places::{Places, Server};
-use super::settings::settings;
+use super::settings;
 use super::{Common, Hold, NewSnapshot};
 use crate::cli::output::{self, Format};
-use crate::cli::work::Work;
 use crate::cluster::snapshots::{SnapshotView, check_base};
 use crate::error::{ExitCode, Failure};
+use crate::ops::operation::ActiveOperation as Work;
 
 /// How a snapshot is taken.
 #[derive(Debug, clap::Args)]

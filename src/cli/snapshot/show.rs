@@ -2,7 +2,7 @@
 
 use super::Common;
 use super::places::{Found, Places, S3};
-use super::settings::settings;
+use super::settings;
 use crate::cli::output::{self, Format, age, bytes, render, table};
 use crate::cli::target::now_unix_s;
 use crate::error::{ExitCode, Failure, chain};

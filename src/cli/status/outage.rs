@@ -2,10 +2,10 @@
 
 use futures::future::join_all;
 
-use crate::cli::server_session::ServerSession;
 use crate::cluster::k3s::log::{failure_message, is_store_full};
 use crate::error::Failure;
 use crate::inventory::{Host, Inventory};
+use crate::ops::server::ServerSession;
 use crate::protocol::{Measure, Measured};
 use crate::run::reach::Reach;
 

@@ -1,6 +1,5 @@
 //! An open session on one server, for commands that talk to its node without a playbook.
 
-use super::target;
 use crate::cluster::layout::Role;
 use crate::inventory::{Host, Inventory};
 use crate::protocol::{Change, Measure, Measured, Observed, Read};
@@ -10,57 +9,59 @@ use crate::run::reach::Reach;
 use crate::template::Engine;
 
 /// A server that was reached. The errors of its methods begin with its name.
-pub(super) struct ServerSession {
-    pub(super) name: String,
-    pub(super) place: Place,
+pub struct ServerSession {
+    /// The name in the inventory.
+    pub name: String,
+    /// The paths and addresses of its node.
+    pub place: Place,
     /// The directory that stands for `/` on a lab host.
-    pub(super) lab_root: Option<String>,
-    pub(super) session: Box<dyn Session>,
+    pub lab_root: Option<String>,
+    /// The open session.
+    pub session: Box<dyn Session>,
 }
 
 impl ServerSession {
     /// Connects to `host` and locates its node.
-    pub(super) async fn open(
-        inventory: &Inventory,
-        reach: &Reach,
-        host: &Host,
-    ) -> Result<Self, String> {
+    pub async fn open(inventory: &Inventory, reach: &Reach, host: &Host) -> Result<Self, String> {
         let name = host.name.clone();
-        let mut session = target::session(reach, host).await.map_err(|failure| failure.message)?;
-        let facts =
-            target::facts(session.as_mut()).await.map_err(|why| format!("{name}: {why}"))?;
+        let mut session = super::session(reach, host).await.map_err(|failure| failure.message)?;
+        let facts = super::facts(session.as_mut()).await.map_err(|why| format!("{name}: {why}"))?;
         let distribution = inventory.distribution;
         let place =
             Place::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, distribution);
         Ok(Self { name, place, lab_root: facts.lab_root, session })
     }
 
-    pub(super) async fn read(&mut self, read: Read) -> Result<Observed, String> {
+    /// Performs one read.
+    pub async fn read(&mut self, read: Read) -> Result<Observed, String> {
         let answer = self.session.read(vec![read]).await.map_err(|why| self.error(&why))?.pop();
         answer.ok_or_else(|| self.unexpected())?.map_err(|why| self.error(&why))
     }
 
-    pub(super) async fn measure(&mut self, what: Measure) -> Result<Measured, String> {
+    /// Takes one measurement.
+    pub async fn measure(&mut self, what: Measure) -> Result<Measured, String> {
         match self.read(Read::Measure(what)).await? {
             Observed::Measured(measured) => Ok(measured),
             _ => Err(self.unexpected()),
         }
     }
 
-    pub(super) async fn change(&mut self, change: Change) -> Result<(), String> {
+    /// Applies one change.
+    pub async fn change(&mut self, change: Change) -> Result<(), String> {
         let answer = self.session.change(vec![change]).await.map_err(|why| self.error(&why))?.pop();
         answer.ok_or_else(|| self.unexpected())?.map(drop).map_err(|why| self.error(&why))
     }
 
     /// Returns whether the node's service runs, or is being started or restarted.
-    pub(super) async fn is_running(&mut self) -> Result<bool, String> {
+    pub async fn is_running(&mut self) -> Result<bool, String> {
         match self.read(Read::Service { name: self.place.layout.service.clone() }).await? {
             Observed::Service(service) => Ok(service.active || service.starting),
             _ => Err(self.unexpected()),
         }
     }
 
-    pub(super) fn unexpected(&self) -> String {
+    /// Returns the error for a reply of the wrong kind.
+    pub fn unexpected(&self) -> String {
         self.error(&"unexpected reply from the executor")
     }
 

@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::output;
-use super::target::{self, Answering};
+use super::ActiveServer;
 use crate::cluster::layout::{Layout, Role};
+use crate::context::Context;
 use crate::error::Failure;
 use crate::inventory::{Host, Inventory};
 use crate::protocol::{Observed, Read};
@@ -20,17 +20,18 @@ const RESTART_TIME: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns a server that answers. If none does, tries again for as long as the service of one is
-/// running or starting, up to [`RESTART_TIME`].
+/// running or starting, up to 90 seconds.
 ///
 /// # Errors
 /// No server answers.
-pub(super) async fn answering_server<'a>(
+pub async fn wait_for_active<'a>(
+    context: &Context,
     inventory: &'a Inventory,
     reach: &Reach,
-) -> Result<Answering<'a>, Failure> {
+) -> Result<ActiveServer<'a>, Failure> {
     let mut deadline = None;
     loop {
-        let failure = match target::view_of_any(inventory, reach).await {
+        let failure = match super::find_active(inventory, reach).await {
             Ok(answering) => return Ok(answering),
             Err(failure) => failure,
         };
@@ -44,7 +45,7 @@ pub(super) async fn answering_server<'a>(
             if running.is_empty() {
                 return Err(failure);
             }
-            output::error(&format!(
+            context.warning(&format!(
                 "no server answers yet; waiting up to {} s for {}, which may be restarting",
                 RESTART_TIME.as_secs(),
                 running.join(", ")
@@ -61,8 +62,8 @@ async fn running_service<'a>(
     reach: &Reach,
     host: &'a Host,
 ) -> Option<&'a str> {
-    let mut session = target::session(reach, host).await.ok()?;
-    let facts = target::facts(session.as_mut()).await.ok()?;
+    let mut session = super::session(reach, host).await.ok()?;
+    let facts = super::facts(session.as_mut()).await.ok()?;
     let name = Layout::on_host(inventory.distribution, Role::Server, &facts).service;
     match session.read(vec![Read::Service { name }]).await.ok()?.pop()?.ok()? {
         Observed::Service(service) if service.active || service.starting => Some(&host.name),

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use crate::cluster::layout::Distribution;
 use crate::cluster::snapshots::check_base;
-use crate::cluster::snapshots::endpoint::host_and_port;
-use crate::cluster::snapshots::schedule::{Schedule, cron_job_takes, duration, k3s_takes};
+use crate::cluster::snapshots::schedule::{cron_job_takes, duration};
+use crate::distribution::{self, Descriptor};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
 use crate::node::config::S3Config;
@@ -131,25 +130,24 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
             bad(format!("{}: {}", error.path(), without_values(&error.inner().to_string())))
         })?,
     };
-    let is_k3s = inventory.distribution == Distribution::K3s;
-    let takes = |text: &str| if is_k3s { k3s_takes(text) } else { Schedule::parse(text).map(drop) };
+    let distribution = distribution::select(inventory.distribution);
     if let Some(text) = &written.schedule {
-        takes(text).map_err(bad)?;
+        distribution.check_schedule(text).map_err(bad)?;
     }
     // K3s's own settings pass through as they are.
     if let Ok(Json::String(text)) =
         evaluated("(config | default({}))['etcd-snapshot-schedule-cron']")
     {
         let mark = host.marks.get("config").unwrap_or(&host.mark);
-        takes(&text).map_err(|why| {
+        distribution.check_schedule(&text).map_err(|why| {
             let why = format!("`config`: etcd-snapshot-schedule-cron: {why}");
             Failure::new(ExitCode::BadInput, mark.finding(why).to_string())
         })?;
     }
     let is_external = host.vars.get("datastore_endpoint").is_some();
-    check_monitor(&written, inventory.distribution, is_external).map_err(bad)?;
+    check_monitor(&written, distribution.descriptor(), is_external).map_err(bad)?;
     if let Some(name) = written.s3.as_ref().and_then(|s3| s3.config_secret.as_deref()) {
-        check_secret(name, inventory.distribution).map_err(bad)?;
+        check_secret(name, distribution.descriptor()).map_err(bad)?;
     }
     let name = written.name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
     check_base(&name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
@@ -159,8 +157,8 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
     };
     let s3 = written.s3.map(|s3| s3.config(written.retention)).transpose();
     let s3 = s3.map_err(|why| bad(format!("s3: {why}")))?;
-    if let (Some(s3), true) = (&s3, is_k3s) {
-        host_and_port(&s3.endpoint).map_err(|why| bad(format!("s3: {why}")))?;
+    if let Some(s3) = &s3 {
+        distribution.check_s3_endpoint(&s3.endpoint).map_err(|why| bad(format!("s3: {why}")))?;
     }
     Ok(SnapshotSettings { name, dir: configured(), retention: written.retention, s3 })
 }
@@ -168,7 +166,7 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
 /// Whether the jobs that watch snapshots can be meant so.
 fn check_monitor(
     written: &Written,
-    distribution: Distribution,
+    distribution: &Descriptor,
     is_external: bool,
 ) -> Result<(), String> {
     let monitor: WrittenMonitor = match &written.monitor {
@@ -178,7 +176,7 @@ fn check_monitor(
             .map_err(|error| format!("monitor: {}: {}", error.path(), error.inner()))?,
         _ => return Err("monitor: must be true, false or a mapping".to_owned()),
     };
-    if distribution != Distribution::K3s {
+    if !distribution.has_kubernetes {
         return Err(
             "monitor: is for `distribution: k3s`; this program's own servers say by themselves \
                     when a snapshot is overdue (`status`, /metrics)"
@@ -199,8 +197,8 @@ fn check_monitor(
 }
 
 /// Whether K3s can find S3's settings in a Secret called `name`.
-fn check_secret(name: &str, distribution: Distribution) -> Result<(), String> {
-    if distribution != Distribution::K3s {
+fn check_secret(name: &str, distribution: &Descriptor) -> Result<(), String> {
+    if !distribution.has_kubernetes {
         return Err(
             "s3: config_secret: is for `distribution: k3s`: only Kubernetes has Secrets".to_owned()
         );

@@ -1,0 +1,215 @@
+//! The options and the observer that every operation takes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::error::Failure;
+use crate::inventory::{Inventory, Need};
+use crate::inventory_source::{self, DEFAULT_INVENTORY};
+use crate::observer::Observer;
+use crate::playbook_run::Purpose;
+use crate::run::reach::{Asked, Reach};
+use crate::run::{Library, PlayDefaults, Shared};
+
+/// Options that all operations share.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RunOptions {
+    /// The inventory: a file, a directory, a program, a host list such as `ops@web1,web2`, or `-`
+    /// for standard input.
+    pub inventory: PathBuf,
+    /// Variables that override the inventory's: `key=value`, a mapping or `@file`.
+    pub extra_vars: Vec<String>,
+    /// Restricts playbooks to the hosts that match this pattern.
+    pub limit: Option<String>,
+    /// Runs only tasks with these tags.
+    pub tags: Vec<String>,
+    /// Skips tasks with these tags.
+    pub skip_tags: Vec<String>,
+    /// Plans without changing anything.
+    pub check: bool,
+    /// Includes file differences in playbook events.
+    pub diff: bool,
+    /// Maximum number of hosts to work on in parallel.
+    pub forks: usize,
+    /// The value of `ansible_verbosity`.
+    pub verbosity: u8,
+    /// Confirms destructive steps without asking the observer.
+    pub assume_yes: bool,
+    /// Directory of playbooks and templates that override the built-in ones.
+    pub playbook_dir: Option<PathBuf>,
+    /// Directory of binaries for hosts of other architectures.
+    pub bin_dir: Option<PathBuf>,
+    /// Takes the cluster's lock even if another operator holds it.
+    pub break_lock: bool,
+    /// Treatment of preflight checks.
+    pub preflight: Preflight,
+    /// Runs even on servers that an unfinished restore has fenced.
+    pub past_fence: bool,
+    /// Defaults for plays, as in `ansible.cfg`.
+    pub play_defaults: PlayDefaults,
+    /// Search paths for the roles and collections of a user's playbook.
+    pub search_paths: Shared,
+}
+
+impl RunOptions {
+    /// Returns the default options for `inventory`.
+    pub fn new(inventory: impl Into<PathBuf>) -> Self {
+        Self {
+            inventory: inventory.into(),
+            extra_vars: Vec::new(),
+            limit: None,
+            tags: Vec::new(),
+            skip_tags: Vec::new(),
+            check: false,
+            diff: false,
+            forks: 20,
+            verbosity: 0,
+            assume_yes: false,
+            playbook_dir: None,
+            bin_dir: None,
+            break_lock: false,
+            preflight: Preflight::default(),
+            past_fence: false,
+            play_defaults: PlayDefaults::default(),
+            search_paths: Shared::default(),
+        }
+    }
+}
+
+/// Treatment of the checks that run on fresh hosts before a cluster is brought up.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Preflight {
+    /// Skips the checks.
+    pub skip: bool,
+    /// Continues after a failed check, unless data or quorum is at risk.
+    pub force: bool,
+}
+
+/// The environment of an operation: its options and its observer.
+///
+/// Clones share the observer and the login, so passwords are asked for once.
+#[derive(Clone)]
+pub struct Context {
+    /// The options.
+    pub options: RunOptions,
+    observer: Arc<dyn Observer>,
+    login: Arc<Mutex<Option<Asked>>>,
+}
+
+impl Context {
+    /// Creates a context that reports to `observer`.
+    pub fn new(options: RunOptions, observer: impl Observer + 'static) -> Self {
+        Self { options, observer: Arc::new(observer), login: Arc::default() }
+    }
+
+    /// Logs in with `login` instead of asking the observer.
+    pub fn with_login(self, login: Asked) -> Self {
+        Self { login: Arc::new(Mutex::new(Some(login))), ..self }
+    }
+
+    /// Returns a copy whose options `change` has modified.
+    pub fn with_options(&self, change: impl FnOnce(&mut RunOptions)) -> Self {
+        let mut context = self.clone();
+        change(&mut context.options);
+        context
+    }
+
+    /// Returns the context for a playbook that is one step of an operation which is already
+    /// confirmed and under way, so that neither preflight checks nor fences may stop it.
+    pub(crate) fn step(&self, limit: Option<String>) -> Self {
+        self.with_options(|options| {
+            options.limit = limit;
+            options.tags.clear();
+            options.skip_tags.clear();
+            options.check = false;
+            options.assume_yes = true;
+            options.preflight = Preflight { skip: true, force: true };
+            options.past_fence = true;
+            options.play_defaults = PlayDefaults::default();
+        })
+    }
+
+    /// Returns the observer.
+    pub(crate) fn observer(&self) -> &dyn Observer {
+        self.observer.as_ref()
+    }
+
+    /// Reports progress to the observer.
+    pub(crate) fn progress(&self, message: &str) -> Result<(), Failure> {
+        self.observer.progress(message)
+    }
+
+    /// Reports a warning to the observer.
+    pub(crate) fn warning(&self, message: &str) {
+        self.observer.warning(message);
+    }
+
+    /// Asks the observer for confirmation, unless the options give it in advance.
+    pub(crate) fn confirm(&self, question: &str) -> Result<(), Failure> {
+        if self.options.assume_yes { Ok(()) } else { self.observer.confirm(question) }
+    }
+
+    /// Returns the login, asking the observer the first time.
+    pub fn login(&self) -> Result<Asked, Failure> {
+        let mut cached = self.login.lock();
+        match &*cached {
+            Some(login) => Ok(login.clone()),
+            None => Ok(cached.insert(self.observer.login()?).clone()),
+        }
+    }
+
+    /// Returns the login if it has been given or asked for.
+    pub fn cached_login(&self) -> Option<Asked> {
+        self.login.lock().clone()
+    }
+
+    /// Returns a connector to the hosts of `inventory` that reports no progress and leaves stopped
+    /// lab hosts stopped.
+    pub fn connector(&self, inventory: &Inventory) -> Result<Reach, Failure> {
+        let reach = Reach::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
+        Ok(reach.with_binaries(self.options.bin_dir.as_deref()))
+    }
+
+    /// Reads and validates the inventory of the cluster.
+    pub fn inventory(&self) -> Result<Inventory, Failure> {
+        self.read_inventory(Need::Cluster)
+    }
+
+    /// Reads the inventory and validates as much of it as `need` requires.
+    pub fn read_inventory(&self, need: Need) -> Result<Inventory, Failure> {
+        self.read_sources(&[self.options.inventory.display().to_string()], need)
+    }
+
+    /// Reads the inventory for a playbook with `purpose`.
+    pub fn inventory_for(&self, purpose: Purpose) -> Result<Inventory, Failure> {
+        let path = &self.options.inventory;
+        match purpose {
+            // A playbook for the control node alone needs no inventory.
+            Purpose::Own if !path.exists() && path == Path::new(DEFAULT_INVENTORY) => {
+                self.read_sources(&[], Need::Hosts)
+            }
+            Purpose::Own => self.read_inventory(Need::Hosts),
+            _ => self.inventory(),
+        }
+    }
+
+    fn read_sources(&self, sources: &[String], need: Need) -> Result<Inventory, Failure> {
+        // Only a user's playbook has `group_vars` and `host_vars` next to it.
+        let playbook_dir = self.options.playbook_dir.as_deref().filter(|_| need == Need::Hosts);
+        let vault = self.observer.vault()?;
+        inventory_source::read(sources, &self.options.extra_vars, vault, playbook_dir, need)
+    }
+
+    /// Returns the playbooks and templates available to a playbook with `purpose`.
+    pub fn library(&self, purpose: Purpose) -> Library {
+        let current_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+        let library = Library::new(self.options.playbook_dir.as_deref(), &current_dir);
+        match purpose {
+            Purpose::Own => library.of_ones_own().with_shared(self.options.search_paths.clone()),
+            _ => library,
+        }
+    }
+}

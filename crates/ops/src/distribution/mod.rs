@@ -1,0 +1,33 @@
+//! The differences between K3s and the built-in node.
+//!
+//! Plain differences are data in a [`Descriptor`]. Effects are methods of one trait per area, which
+//! the trait `Distribution` combines; `k3s` and `builtin` implement them. Only `select` looks at
+//! which distribution an inventory names.
+
+mod builtin;
+mod descriptor;
+mod k3s;
+pub(crate) mod snapshots;
+
+pub use descriptor::Descriptor;
+
+use crate::cluster::layout::Distribution as DistributionKind;
+
+/// Everything that operations need from a distribution.
+pub(crate) trait Distribution: Sync + snapshots::Snapshots {
+    /// Returns the plain facts about this distribution.
+    fn descriptor(&self) -> &'static Descriptor;
+}
+
+/// Returns the implementation of `kind`.
+pub(crate) fn select(kind: DistributionKind) -> &'static dyn Distribution {
+    match kind {
+        DistributionKind::Embedded => &builtin::Builtin,
+        DistributionKind::K3s => &k3s::K3s,
+    }
+}
+
+/// Returns the plain facts about `kind`.
+pub fn describe(kind: DistributionKind) -> &'static Descriptor {
+    select(kind).descriptor()
+}

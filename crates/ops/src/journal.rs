@@ -1,0 +1,75 @@
+//! The journals of runs, in `$XDG_STATE_HOME/k3sup-rs/runs`.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use etcetera::BaseStrategy;
+
+use crate::cluster_state::io_failure;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::run::history::{self, Record, Story};
+use crate::run::operator::owner;
+use crate::run::{Beginning, Journal};
+
+/// Returns the current time in seconds since the Unix epoch.
+pub fn now_unix_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// Returns a unique ID for a new run, and its start time in seconds since the Unix epoch.
+pub fn new_run_id() -> (String, String) {
+    // One process may start several runs in the same second.
+    static STARTED: AtomicU32 = AtomicU32::new(0);
+    let stamp = now_unix_s().to_string();
+    let id = match STARTED.fetch_add(1, Ordering::Relaxed) {
+        0 => format!("{stamp}-{}", std::process::id()),
+        before => format!("{stamp}-{}-{}", std::process::id(), before + 1),
+    };
+    (id, stamp)
+}
+
+/// Creates the journal of the run `id` of the command `what`.
+pub(crate) fn start(
+    id: &str,
+    what: String,
+    inventory_file: &Path,
+    inventory: &Inventory,
+) -> Result<Journal, Failure> {
+    // A host list and standard input are not paths.
+    let path = Some(inventory_file).filter(|path| path.exists());
+    let path = path.and_then(|path| std::path::absolute(path).ok());
+    let path = path.unwrap_or_else(|| inventory_file.to_owned());
+    let beginning = Beginning {
+        id: id.to_owned(),
+        what,
+        inventory: path.display().to_string(),
+        cluster: inventory.cluster_name.clone(),
+        by: owner(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    let directory = directory()?;
+    Journal::begin(&directory, &beginning).map_err(|error| io_failure(&directory, &error))
+}
+
+/// Returns the last `limit` runs, newest first, optionally only those on `cluster`.
+pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<Record>, Failure> {
+    let directory = directory()?;
+    let records = history::list(&directory).map_err(|error| io_failure(&directory, &error))?;
+    let wanted = |run: &Record| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
+    Ok(records.into_iter().filter(wanted).take(limit).collect())
+}
+
+/// Reads the journal of `run`: an ID, a unique prefix of one, or `last`.
+pub fn read(run: &str) -> Result<Option<Story>, Failure> {
+    let directory = directory()?;
+    history::story(&directory, run).map_err(|error| io_failure(&directory, &error))
+}
+
+fn directory() -> Result<PathBuf, Failure> {
+    let base = etcetera::choose_base_strategy()
+        .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))?;
+    let state = base.state_dir().unwrap_or_else(|| base.data_dir());
+    Ok(state.join("k3sup-rs/runs"))
+}

@@ -1,0 +1,66 @@
+//! The interface between an operation and the program that runs it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use futures::future::BoxFuture;
+
+use crate::error::{ExitCode, Failure};
+use crate::playbook_run::PlaybookStart;
+use crate::run::event::{Event, EventSink};
+use crate::run::reach::Asked;
+use crate::vault::Vault;
+
+/// Receives the progress of an operation and answers its questions.
+///
+/// Every method has a default that suits an unattended program: it shows nothing, supplies no
+/// password and declines every question.
+pub trait Observer: Send + Sync {
+    /// Reports progress in text for people. An error stops the operation.
+    fn progress(&self, _message: &str) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Reports a warning or a diagnostic note. The message is complete, including any prefix.
+    fn warning(&self, _message: &str) {}
+
+    /// Returns the sink for the events of a playbook that is about to run.
+    fn playbook_started(&self, _start: &PlaybookStart<'_>) -> Box<dyn EventSink> {
+        Box::new(Discard)
+    }
+
+    /// Returns a future that runs alongside a playbook and sets `interrupted` to stop it after the
+    /// current step. The future is dropped when the playbook ends.
+    fn watch_interrupts(&self, _interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    /// Asks for confirmation of a destructive step; an error declines it. Not called when
+    /// [`RunOptions::assume_yes`](crate::RunOptions::assume_yes) is set.
+    fn confirm(&self, question: &str) -> Result<(), Failure> {
+        Err(Failure::new(ExitCode::Declined, format!("not confirmed: {question}")))
+    }
+
+    /// Returns passwords and defaults for logging in to hosts. Called at most once per context.
+    fn login(&self) -> Result<Asked, Failure> {
+        Ok(Asked::default())
+    }
+
+    /// Returns the passwords for values encrypted with `ansible-vault`.
+    fn vault(&self) -> Result<Vault, Failure> {
+        Ok(Vault::default())
+    }
+}
+
+/// An [`Observer`] that shows nothing and declines every question.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Silent;
+
+impl Observer for Silent {}
+
+/// Drops playbook events.
+struct Discard;
+
+impl EventSink for Discard {
+    fn event(&mut self, _event: &Event) {}
+}

@@ -1,0 +1,249 @@
+//! Runs a built-in playbook or a user's playbook on an inventory.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+
+use crate::context::{Context, RunOptions};
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::remote::Progress;
+use crate::run::event::{Event, EventSink};
+use crate::run::reach::{Reach, Told, fleet};
+use crate::run::{Job, Options, RunSummary, execute, inspect};
+use crate::secret::Secret;
+use crate::{cluster_state, journal, snapshot};
+
+/// The purpose of a playbook run. The name cannot tell: a user's playbook may be `site.yml` too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Brings a cluster up.
+    Up,
+    /// Removes nodes.
+    Reset {
+        /// All nodes are removed, so no cluster remains.
+        whole: bool,
+    },
+    /// Changes a running cluster: restart, upgrade, remove, replace.
+    Tend,
+    /// Tests the loss of quorum, which the safety check otherwise prevents.
+    LoseQuorum,
+    /// Runs a user's playbook.
+    Own,
+}
+
+/// A callback that receives every event of a playbook before the observer does.
+pub type EventListener = Arc<dyn Fn(&Event) + Send + Sync>;
+
+/// Describes a playbook that is about to run, for [`Observer::playbook_started`](crate::Observer::playbook_started).
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct PlaybookStart<'a> {
+    /// The options of this run.
+    pub options: &'a RunOptions,
+    /// The purpose of this run.
+    pub purpose: Purpose,
+    /// The playbook is an ad hoc command, whose results go to a listener.
+    pub is_ad_hoc: bool,
+}
+
+/// The result of a playbook that ran to its end, possibly with failed hosts.
+pub struct PlaybookOutcome {
+    /// The failed and unreachable hosts, and whether anything changed.
+    pub summary: RunSummary,
+    /// The inventory that the playbook ran on.
+    pub inventory: Inventory,
+    /// The connector to its hosts.
+    pub reach: Reach,
+}
+
+/// A request to run one playbook.
+#[must_use]
+pub struct PlaybookRun<'a> {
+    name: &'a str,
+    purpose: Purpose,
+    inventory: Option<Inventory>,
+    token: Option<Secret>,
+    listener: Option<EventListener>,
+    text: Option<String>,
+}
+
+impl<'a> PlaybookRun<'a> {
+    /// Requests the playbook `name`, for example `site.yml`.
+    pub fn new(name: &'a str, purpose: Purpose) -> Self {
+        Self { name, purpose, inventory: None, token: None, listener: None, text: None }
+    }
+
+    /// Requests an ad hoc playbook given as `text`. It runs without the cluster's lock.
+    pub fn ad_hoc(name: &'a str, text: String) -> Self {
+        Self { text: Some(text), ..Self::new(name, Purpose::Own) }
+    }
+
+    /// Runs on `inventory` instead of reading the one in the options.
+    pub fn on(self, inventory: Inventory) -> Self {
+        Self { inventory: Some(inventory), ..self }
+    }
+
+    /// Uses `token` instead of the cluster's known token.
+    pub fn with_token(self, token: Secret) -> Self {
+        Self { token: Some(token), ..self }
+    }
+
+    /// Also passes every event to `listener`.
+    pub fn with_listener(self, listener: EventListener) -> Self {
+        Self { listener: Some(listener), ..self }
+    }
+
+    /// Runs the playbook. Failed and unreachable hosts are not an error: see [`ensure_success`].
+    pub async fn run(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
+        let Self { name, purpose, inventory, token, listener, text } = self;
+        let options = &context.options;
+        let inventory = inventory.map_or_else(|| context.inventory_for(purpose), Ok)?;
+        let mut library = context.library(purpose);
+        let start = PlaybookStart { options, purpose, is_ad_hoc: text.is_some() };
+        if let Some(text) = text {
+            library = library.with_playbook(name, text);
+        }
+        // Validate first: a run that cannot start must not even create a token.
+        inspect(&library, name, &fleet(&inventory, Secret::default()), options.limit.as_deref())?;
+        if purpose == Purpose::Up {
+            require_servers(&inventory)?;
+            snapshot::settings(&inventory)?;
+        }
+        let token = token.map_or_else(|| cluster_token(&inventory, options.check), Ok)?;
+        let sink = Arc::new(Mutex::new(context.observer().playbook_started(&start)));
+        let mut sink = SharedSink { sink, listener };
+        for warning in &inventory.warnings {
+            sink.event(&Event::Warning { message: warning.to_string() });
+        }
+        let reach =
+            Reach::new(&inventory, &context.login()?, true, connection_events(sink.clone()))
+                .with_binaries(options.bin_dir.as_deref());
+        let (id, stamp) = journal::new_run_id();
+        let journal = (!options.check)
+            .then(|| journal::start(&id, library.verb(name), &options.inventory, &inventory))
+            .transpose()?;
+        let interrupted = Arc::new(AtomicBool::new(false));
+        let watcher = tokio::spawn(context.observer().watch_interrupts(Arc::clone(&interrupted)));
+        let job = Job {
+            playbook: name,
+            library,
+            fleet: fleet(&inventory, token),
+            options: runner_options(&start),
+            connector: &reach,
+            journal,
+            id,
+            stamp,
+            interrupted,
+        };
+        let summary = execute(job, &mut sink).await;
+        watcher.abort();
+        Ok(PlaybookOutcome { summary: summary?, inventory, reach })
+    }
+}
+
+fn runner_options(start: &PlaybookStart<'_>) -> Options {
+    let PlaybookStart { options, purpose, is_ad_hoc } = *start;
+    Options {
+        check: options.check,
+        diff: options.diff,
+        forks: options.forks,
+        tags: options.tags.clone(),
+        skip_tags: options.skip_tags.clone(),
+        verbosity: options.verbosity,
+        break_lock: options.break_lock,
+        unlocked: is_ad_hoc,
+        ends_cluster: matches!(purpose, Purpose::Reset { whole: true } | Purpose::LoseQuorum),
+        past_fence: options.past_fence || matches!(purpose, Purpose::Reset { .. }),
+        limit: options.limit.clone(),
+        skip_preflight: options.preflight.skip,
+        force: options.preflight.force,
+        plays: options.play_defaults.clone(),
+    }
+}
+
+/// Returns the cluster's token, and creates one if it has none yet.
+fn cluster_token(inventory: &Inventory, check: bool) -> Result<Secret, Failure> {
+    match cluster_state::known_token(inventory)? {
+        Some(token) => Ok(token),
+        // Without servers there is no cluster to join.
+        None if inventory.servers().next().is_none() => Ok(Secret::default()),
+        // Check mode stores nothing, not even on the control node.
+        None if check => crate::pki::token::generate_password()
+            .map_err(|error| Failure::new(ExitCode::Error, error.to_string())),
+        None => cluster_state::token(inventory),
+    }
+}
+
+/// Refuses an inventory without servers, whose agents would wait forever.
+fn require_servers(inventory: &Inventory) -> Result<(), Failure> {
+    if inventory.servers().next().is_some() {
+        return Ok(());
+    }
+    let message = "no host is in the group `servers`: a cluster needs at least one server";
+    let message = match inventory.hosts.first() {
+        Some(host) => host.mark.finding(message).to_string(),
+        None => format!("{}: {message}", inventory.file),
+    };
+    Err(Failure::new(ExitCode::BadInput, message)
+        .hint("add the group `servers`; three servers survive the loss of one"))
+}
+
+/// A sink that the runner and the connections share.
+#[derive(Clone)]
+struct SharedSink {
+    sink: Arc<Mutex<Box<dyn EventSink>>>,
+    listener: Option<EventListener>,
+}
+
+impl EventSink for SharedSink {
+    fn event(&mut self, event: &Event) {
+        if let Some(listener) = &self.listener {
+            listener(event);
+        }
+        self.sink.lock().event(event);
+    }
+
+    fn aborted(&mut self) {
+        self.sink.lock().aborted();
+    }
+}
+
+/// Returns a callback that turns the progress of connections into events.
+fn connection_events(sink: SharedSink) -> Told {
+    Arc::new(move |host, progress| {
+        let host = host.to_owned();
+        let stage = |stage: &str| Event::Connect { host: host.clone(), stage: stage.to_owned() };
+        let event = match progress {
+            Progress::Connecting => stage("connecting"),
+            Progress::Ready => stage("connected"),
+            Progress::Pushing { sent, total } => {
+                Event::Upload { host, done_bytes: sent, total_bytes: total }
+            }
+            Progress::Learned { fingerprint } => Event::Warning {
+                message: format!("{host}: its host key is now known: {fingerprint}"),
+            },
+            Progress::Warning(message) => Event::Warning { message: format!("{host}: {message}") },
+        };
+        sink.clone().event(&event);
+    })
+}
+
+/// Returns an error if a host failed or was unreachable, or if a run in `check` mode found changes.
+pub fn ensure_success(summary: &RunSummary, check: bool) -> Result<(), Failure> {
+    if !summary.failed.is_empty() {
+        let message = format!("failed on {}", summary.failed.join(", "));
+        return Err(Failure::new(ExitCode::HostFailed, message)
+            .hint("mend what is named above and run the same command again"));
+    }
+    if !summary.unreachable.is_empty() {
+        let message = format!("cannot reach {}", summary.unreachable.join(", "));
+        return Err(Failure::new(ExitCode::Unreachable, message)
+            .hint("what could be done was done; run the same command again"));
+    }
+    if check && summary.changed {
+        return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Connects to servers and finds one whose node responds.
+
+mod session;
+mod wait;
+
+pub use session::ServerSession;
+pub use wait::wait_for_active;
+
+use crate::cluster::layout::{Layout, Role};
+use crate::cluster::view::ClusterView;
+use crate::context::Context;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::{Host, Inventory};
+use crate::protocol::{Facts, Observed, Read};
+use crate::remote::Session;
+use crate::run::address::Place;
+use crate::run::reach::Reach;
+use crate::template::Engine;
+
+/// Returns the cluster as its servers see it.
+pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {
+    let inventory = context.inventory()?;
+    let reach = context.connector(&inventory)?;
+    find_active(&inventory, &reach).await.map(|server| server.view).map_err(|failure| {
+        failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
+    })
+}
+
+/// A server whose node answers.
+pub struct ActiveServer<'a> {
+    /// The server.
+    pub host: &'a Host,
+    /// The cluster as its node sees it.
+    pub view: ClusterView,
+    /// Paths and names of its node.
+    pub layout: Layout,
+    /// Address and port of its supervisor.
+    pub supervisor: String,
+    /// The way to it.
+    pub session: Box<dyn Session>,
+}
+
+/// The first server that answers. One that sees a leader counts more than one that does not, and one
+/// that is alone in its store less than one with others.
+pub async fn find_active<'a>(
+    inventory: &'a Inventory,
+    reach: &Reach,
+) -> Result<ActiveServer<'a>, Failure> {
+    let (mut alone, mut leaderless) = (None, None);
+    let mut reasons = Vec::new();
+    for host in inventory.servers() {
+        match view_of(inventory, reach, host).await {
+            Ok(Some(answering)) if answering.view.leader_id.is_some() => {
+                if answering.view.members.len() != 1 {
+                    return Ok(answering);
+                }
+                alone = alone.or(Some(answering));
+            }
+            Ok(Some(answering)) => leaderless = leaderless.or(Some(answering)),
+            Ok(None) => reasons.push(format!("{}: no node answers", host.name)),
+            Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
+        }
+    }
+    alone.or(leaderless).ok_or_else(|| {
+        Failure::new(ExitCode::Unreachable, format!("no server answers\n{}", reasons.join("\n")))
+    })
+}
+
+/// A session on a host, as the user that its variables say.
+pub async fn session(reach: &Reach, host: &Host) -> Result<Box<dyn Session>, Failure> {
+    // What is asked for is root's.
+    let becomes = host.r#become.enabled.unwrap_or(true);
+    let user = becomes.then_some(host.r#become.user.as_str());
+    let session = reach.session(&host.name, user).await;
+    session.map_err(|error| Failure::new(ExitCode::Unreachable, format!("{}: {error}", host.name)))
+}
+
+async fn view_of<'a>(
+    inventory: &Inventory,
+    reach: &Reach,
+    host: &'a Host,
+) -> Result<Option<ActiveServer<'a>>, String> {
+    let mut session = session(reach, host).await.map_err(|failure| failure.message)?;
+    let facts = facts(session.as_mut()).await?;
+    let engine = Engine::new();
+    let place =
+        Place::of(&engine, &host.name, Role::Server, &host.vars, &facts, inventory.distribution);
+    let answers = session.read(vec![place.cluster_read()]).await;
+    match answers.map_err(|error| error.to_string())?.pop() {
+        Some(Ok(Observed::Cluster(view))) => {
+            let Place { layout, supervisor, .. } = place;
+            Ok(view.map(|view| ActiveServer { host, view: *view, layout, supervisor, session }))
+        }
+        Some(Err(error)) => Err(error.to_string()),
+        _ => Err("the executor answers something else".to_owned()),
+    }
+}
+
+/// The facts of a host.
+pub async fn facts(session: &mut dyn Session) -> Result<Facts, String> {
+    match session.read(vec![Read::Facts]).await.map_err(|error| error.to_string())?.pop() {
+        Some(Ok(Observed::Facts(facts))) => Ok(*facts),
+        Some(Err(error)) => Err(error.to_string()),
+        _ => Err("the executor answers something else".to_owned()),
+    }
+}

@@ -1,0 +1,5 @@
+//! Snapshots of a cluster.
+
+mod settings;
+
+pub use settings::{SnapshotSettings, settings};

@@ -1,0 +1,19 @@
+//! Tells the user how to use the client bundle.
+
+use std::path::Path;
+
+use crate::error::Failure;
+#[doc(hidden)]
+pub use crate::ops::bundle::{fetch, refresh};
+use crate::ops::cluster_state;
+
+/// What to type once the cluster `name` is up.
+pub fn how_to_reach(inventory_file: &Path, name: &str) -> Result<String, Failure> {
+    let env = cluster_state::directory(name)?.join("etcdctl.env");
+    let env = env.to_string_lossy();
+    let inventory = inventory_file.to_string_lossy();
+    let (env, inventory) = (shell_words::quote(&env), shell_words::quote(&inventory));
+    Ok(format!(
+        "To look at it and to use its store:\n  k3sup-rs status -i {inventory}\n  k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"
+    ))
+}

@@ -1,0 +1,94 @@
+//! Shows the progress of operations on the terminal, and asks the user their questions.
+
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::BoxFuture;
+
+use super::ansible_cfg::AnsibleConfig;
+use super::ask::{self, Passwords};
+use super::output::{self, Format};
+use super::vault::VaultArgs;
+use crate::error::{ExitCode, Failure};
+use crate::ops::Observer;
+use crate::ops::playbook_run::{PlaybookStart, Purpose};
+use crate::report::sink::{JsonSink, Look, TextSink};
+use crate::report::style::Style;
+use crate::report::text::Detail;
+use crate::run::event::EventSink;
+use crate::run::reach::Asked;
+use crate::vault::Vault;
+
+/// The observer of the command line.
+#[derive(Default)]
+pub(super) struct Terminal {
+    pub(super) format: Format,
+    /// Shows a playbook only if it changes something or fails.
+    pub(super) quiet: bool,
+    pub(super) passwords: Passwords,
+    pub(super) vault: VaultArgs,
+    pub(super) ansible: AnsibleConfig,
+}
+
+impl Observer for Terminal {
+    fn progress(&self, message: &str) -> Result<(), Failure> {
+        match self.format {
+            Format::Text => output::line(message),
+            Format::Json => Ok(()),
+        }
+    }
+
+    fn warning(&self, message: &str) {
+        output::error(message);
+    }
+
+    fn playbook_started(&self, start: &PlaybookStart<'_>) -> Box<dyn EventSink> {
+        if self.format == Format::Json && !start.is_ad_hoc {
+            return Box::new(JsonSink::new(std::io::stdout()));
+        }
+        let style = Style { colour: output::paints(&std::io::stdout()) };
+        let verbosity = start.options.verbosity;
+        let detail = Detail { diff: start.options.diff, verbosity, style };
+        let look = if start.is_ad_hoc {
+            Look::Warnings
+        } else if start.purpose == Purpose::Own || verbosity > 0 {
+            // Authors of playbooks expect the output of `ansible-playbook`.
+            Look::Whole
+        } else {
+            Look::Short { width: output::size().map(|(columns, _)| columns), quiet: self.quiet }
+        };
+        let live = std::io::stderr().is_terminal() && !self.quiet;
+        Box::new(TextSink::new(std::io::stdout(), &look, detail, live).with_heartbeat())
+    }
+
+    fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
+        Box::pin(interrupts(interrupted))
+    }
+
+    fn confirm(&self, question: &str) -> Result<(), Failure> {
+        ask::confirm(question, false)
+    }
+
+    fn login(&self) -> Result<Asked, Failure> {
+        Ok(self.ansible.login(self.passwords.ask()?))
+    }
+
+    fn vault(&self) -> Result<Vault, Failure> {
+        self.vault.vault()
+    }
+}
+
+/// The first Ctrl-C or SIGTERM lets the step under way end and starts no other; the second one
+/// ends the process.
+async fn interrupts(interrupted: Arc<AtomicBool>) {
+    loop {
+        crate::node::host::stop_signal().await;
+        if interrupted.swap(true, Ordering::Relaxed) {
+            std::process::exit(i32::from(ExitCode::Interrupted as u8));
+        }
+        output::error(
+            "interrupted: the step under way ends, no other is started; once more to quit",
+        );
+    }
+}
