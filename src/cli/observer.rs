@@ -13,11 +13,14 @@ use super::vault::VaultArgs;
 use crate::error::{ExitCode, Failure};
 use crate::ops::Observer;
 use crate::ops::playbook_run::{PlaybookStart, Purpose};
+use crate::ops::restore::RestoreEvent;
+use crate::ops::snapshot::SnapshotEvent;
 use crate::report::sink::{JsonSink, Look, TextSink};
 use crate::report::style::Style;
 use crate::report::text::Detail;
 use crate::run::event::EventSink;
 use crate::run::reach::Asked;
+use crate::secret::Secret;
 use crate::vault::Vault;
 
 /// The observer of the command line.
@@ -44,10 +47,11 @@ impl Observer for Terminal {
     }
 
     fn playbook_started(&self, start: &PlaybookStart<'_>) -> Box<dyn EventSink> {
-        if self.format == Format::Json && !start.is_ad_hoc {
+        if self.format == Format::Json && !start.is_ad_hoc && !start.is_validation {
             return Box::new(JsonSink::new(std::io::stdout()));
         }
         let style = Style { colour: output::paints(&std::io::stdout()) };
+        let quiet = self.quiet || start.is_validation;
         let verbosity = start.options.verbosity;
         let detail = Detail { diff: start.options.diff, verbosity, style };
         let look = if start.is_ad_hoc {
@@ -56,10 +60,22 @@ impl Observer for Terminal {
             // Authors of playbooks expect the output of `ansible-playbook`.
             Look::Whole
         } else {
-            Look::Short { width: output::size().map(|(columns, _)| columns), quiet: self.quiet }
+            Look::Short { width: output::size().map(|(columns, _)| columns), quiet }
         };
-        let live = std::io::stderr().is_terminal() && !self.quiet;
+        let live = std::io::stderr().is_terminal() && !quiet;
         Box::new(TextSink::new(std::io::stdout(), &look, detail, live).with_heartbeat())
+    }
+
+    fn restore_event(&self, event: &RestoreEvent<'_>) -> Result<(), Failure> {
+        super::restore::show_event(event, self.format)
+    }
+
+    fn snapshot_event(&self, event: &SnapshotEvent<'_>) -> Result<(), Failure> {
+        super::snapshot::show_event(event, self.format)
+    }
+
+    fn bundle_passphrase(&self, is_new: bool) -> Result<Secret, Failure> {
+        ask::new_secret("passphrase of the bundle", is_new)
     }
 
     fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {

@@ -14,13 +14,16 @@ pub mod journal;
 mod observer;
 pub mod operation;
 pub mod playbook_run;
+pub mod restore;
 pub mod server;
 pub mod snapshot;
+pub mod units;
 
 pub use context::{Context, Preflight, RunOptions};
 pub use observer::{Observer, Silent};
 
-use k3sup_rs_base::{cluster, error, limits, pki, protocol, secret, vault, yaml};
+use k3sup_rs_base::{cluster, error, limits, pki, protocol, secret, vault, version, yaml};
 use k3sup_rs_hosts::{control, remote, run};
 use k3sup_rs_node::node;
 use k3sup_rs_plan::{inventory, template};
+use k3sup_rs_store::store;

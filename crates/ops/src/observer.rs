@@ -7,8 +7,11 @@ use futures::future::BoxFuture;
 
 use crate::error::{ExitCode, Failure};
 use crate::playbook_run::PlaybookStart;
+use crate::restore::RestoreEvent;
 use crate::run::event::{Event, EventSink};
 use crate::run::reach::Asked;
+use crate::secret::Secret;
+use crate::snapshot::SnapshotEvent;
 use crate::vault::Vault;
 
 /// Receives the progress of an operation and answers its questions.
@@ -27,6 +30,21 @@ pub trait Observer: Send + Sync {
     /// Returns the sink for the events of a playbook that is about to run.
     fn playbook_started(&self, _start: &PlaybookStart<'_>) -> Box<dyn EventSink> {
         Box::new(Discard)
+    }
+
+    /// Reports the progress of a restore, rollback or recovery. An error stops the operation.
+    fn restore_event(&self, _event: &RestoreEvent<'_>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Reports the progress of a snapshot operation. An error stops the operation.
+    fn snapshot_event(&self, _event: &SnapshotEvent<'_>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Returns the passphrase of a snapshot bundle, which is about to be created if `is_new`.
+    fn bundle_passphrase(&self, _is_new: bool) -> Result<Secret, Failure> {
+        Err(Failure::new(ExitCode::BadInput, "the bundle needs a passphrase or a key"))
     }
 
     /// Returns a future that runs alongside a playbook and sets `interrupted` to stop it after the

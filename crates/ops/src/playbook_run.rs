@@ -46,6 +46,8 @@ pub struct PlaybookStart<'a> {
     pub purpose: Purpose,
     /// The playbook is an ad hoc command, whose results go to a listener.
     pub is_ad_hoc: bool,
+    /// The run only validates settings, so it is of interest only if it fails.
+    pub is_validation: bool,
 }
 
 /// The result of a playbook that ran to its end, possibly with failed hosts.
@@ -67,12 +69,21 @@ pub struct PlaybookRun<'a> {
     token: Option<Secret>,
     listener: Option<EventListener>,
     text: Option<String>,
+    is_validation: bool,
 }
 
 impl<'a> PlaybookRun<'a> {
     /// Requests the playbook `name`, for example `site.yml`.
     pub fn new(name: &'a str, purpose: Purpose) -> Self {
-        Self { name, purpose, inventory: None, token: None, listener: None, text: None }
+        Self {
+            name,
+            purpose,
+            inventory: None,
+            token: None,
+            listener: None,
+            text: None,
+            is_validation: false,
+        }
     }
 
     /// Requests an ad hoc playbook given as `text`. It runs without the cluster's lock.
@@ -95,13 +106,18 @@ impl<'a> PlaybookRun<'a> {
         Self { listener: Some(listener), ..self }
     }
 
+    /// Tells the observer that the run only validates settings.
+    pub(crate) fn validation_only(self) -> Self {
+        Self { is_validation: true, ..self }
+    }
+
     /// Runs the playbook. Failed and unreachable hosts are not an error: see [`ensure_success`].
     pub async fn run(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
-        let Self { name, purpose, inventory, token, listener, text } = self;
+        let Self { name, purpose, inventory, token, listener, text, is_validation } = self;
         let options = &context.options;
         let inventory = inventory.map_or_else(|| context.inventory_for(purpose), Ok)?;
         let mut library = context.library(purpose);
-        let start = PlaybookStart { options, purpose, is_ad_hoc: text.is_some() };
+        let start = PlaybookStart { options, purpose, is_ad_hoc: text.is_some(), is_validation };
         if let Some(text) = text {
             library = library.with_playbook(name, text);
         }
@@ -144,7 +160,7 @@ impl<'a> PlaybookRun<'a> {
 }
 
 fn runner_options(start: &PlaybookStart<'_>) -> Options {
-    let PlaybookStart { options, purpose, is_ad_hoc } = *start;
+    let PlaybookStart { options, purpose, is_ad_hoc, .. } = *start;
     Options {
         check: options.check,
         diff: options.diff,

@@ -1,27 +1,18 @@
 //! `k3sup-rs snapshot`: the snapshots of a whole cluster, on its servers and in S3.
 
-mod bundle_key;
-mod fetch;
-mod places;
-mod push;
-mod remove;
-mod request;
-mod save;
+mod args;
 mod show;
 
-use std::sync::Arc;
+use crate::error::{ExitCode, Failure};
+use crate::ops::snapshot::{
+    self, FetchRequest, PruneRequest, PushRequest, SaveOutcome, SaveRequest, SaveTarget,
+    VerifySelection,
+};
 
-use super::output::{self, Format};
-use super::target::Target;
-use crate::error::Failure;
-use crate::inventory::Inventory;
-use crate::ops::operation::ActiveOperation as Work;
-use crate::run::reach::Reach;
-
+#[doc(hidden)]
 pub use crate::ops::snapshot::{SnapshotSettings, settings};
-pub use bundle_key::BundleKey;
-pub(super) use places::notes;
-pub(super) use request::NewSnapshot;
+pub use args::{BundleKey, Common, Hold};
+pub(super) use show::event as show_event;
 
 /// What to do with a cluster's snapshots.
 #[derive(Debug, clap::Subcommand)]
@@ -36,75 +27,96 @@ Examples:
   k3sup-rs snapshot prune --keep 5 -i inventory.yaml")]
 pub enum Command {
     /// Take a snapshot now
-    Save(save::Args),
+    Save(args::Save),
     /// List the snapshots on all servers and in S3
     #[command(visible_alias = "list")]
-    Ls(show::Ls),
+    Ls(args::Ls),
     /// Remove snapshots, wherever they are
-    Rm(remove::Rm),
+    Rm(args::Rm),
     /// Remove the oldest scheduled snapshots of each server
-    Prune(remove::Prune),
+    Prune(args::Prune),
     /// Bring a snapshot here, with what a restore needs, encrypted
-    Fetch(fetch::Args),
+    Fetch(args::Fetch),
     /// Bring a snapshot or a bundle to a server
-    Push(push::Args),
+    Push(args::Push),
     /// Read snapshots to their end, as a restore would
-    Verify(show::Verify),
-}
-
-/// Which cluster, and how to show what was done.
-#[derive(Debug, clap::Args)]
-pub struct Common {
-    #[command(flatten)]
-    target: Target,
-    /// How to show it
-    #[arg(long, value_enum, default_value_t)]
-    output: Format,
-}
-
-impl Common {
-    /// The inventory, and the way to its hosts. Lab hosts that are down stay so.
-    fn open(&self) -> Result<(Inventory, Reach), Failure> {
-        let inventory = self.target.read()?;
-        let asked = self.target.asked()?;
-        let reach = Reach::new(&inventory, &asked, false, Arc::new(|_, _| {}))
-            .with_binaries(self.target.bin_dir.as_deref());
-        Ok((inventory, reach))
-    }
-}
-
-/// What verbs have that change something.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Hold {
-    /// Take the lock although another operator holds it
-    #[arg(long)]
-    break_lock: bool,
-}
-
-impl Common {
-    /// Begins the journal of what is called `what`.
-    fn work(&self, what: &str, inventory: &Inventory, hold: Hold) -> Result<Work, Failure> {
-        Work::begin(what, &self.target.inventory, inventory, hold.break_lock)
-    }
-
-    /// Prints what was done: as a line, or as JSON.
-    fn tell(&self, text: &str, value: &serde_json::Value) -> Result<(), Failure> {
-        match self.output {
-            Format::Text => output::line(text),
-            Format::Json => output::json(value),
-        }
-    }
+    Verify(args::Verify),
 }
 
 /// Runs a snapshot command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Save(args) => save::run(args).await,
-        Command::Ls(args) => show::ls(args).await,
-        Command::Rm(args) => remove::rm(args).await,
-        Command::Prune(args) => remove::prune(args).await,
-        Command::Fetch(args) => fetch::run(args).await,
-        Command::Push(args) => push::run(args).await,
-        Command::Verify(args) => show::verify(args).await,
+        Command::Save(args) => save(args).await,
+        Command::Ls(args) => {
+            let list = snapshot::list(&args.common.context()).await?;
+            show::list(&list, args.common.output)?;
+            list.ensure_complete()
+        }
+        Command::Rm(args::Rm { names, how }) => {
+            let outcome = snapshot::remove(&how.context(), &names, how.from.as_deref()).await?;
+            show::removal(&outcome, how.common.output)
+        }
+        Command::Prune(args::Prune { keep, name, how }) => {
+            let request = PruneRequest { keep, name, from: how.from.clone() };
+            show::removal(&snapshot::prune(&how.context(), &request).await?, how.common.output)
+        }
+        Command::Fetch(args::Fetch { name, common, file, from, key, plain }) => {
+            let request = FetchRequest { name, file, from, key: (!plain).then(|| key.source()) };
+            let fetched = snapshot::fetch(&common.context(), &request).await?;
+            show::fetched(&request, &fetched, common.output)
+        }
+        Command::Push(args) => push(args).await,
+        Command::Verify(args) => verify(args).await,
     }
+}
+
+async fn save(args: args::Save) -> Result<(), Failure> {
+    let target = match args.on {
+        Some(server) => SaveTarget::Server(server),
+        None if args.all => SaveTarget::All,
+        None => SaveTarget::Any,
+    };
+    let context = args.common.locking_context(args.check, args.hold);
+    match snapshot::save(&context, &SaveRequest { name: args.name, target }).await? {
+        SaveOutcome::Planned { servers } => {
+            show::planned_save(&servers, args.all, args.common.output)?;
+            Err(would_change())
+        }
+        SaveOutcome::Saved(saved) => {
+            for problem in saved.problems {
+                super::output::error(&format!("warning: {problem}"));
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn push(args: args::Push) -> Result<(), Failure> {
+    let args::Push { file, common, to, name, key, check, hold } = args;
+    let request = PushRequest { file, to, name, key: key.source() };
+    let outcome = snapshot::push(&common.locking_context(check, hold), &request).await?;
+    if check {
+        show::planned_push(&outcome, common.output)?;
+        return Err(would_change());
+    }
+    Ok(())
+}
+
+async fn verify(args: args::Verify) -> Result<(), Failure> {
+    let selection = if args.all {
+        VerifySelection::All
+    } else if args.names.is_empty() {
+        VerifySelection::Newest
+    } else {
+        VerifySelection::Named(args.names)
+    };
+    let list = snapshot::verify(&args.common.context(), &selection).await?;
+    show::list(&list, args.common.output)?;
+    list.ensure_intact()?;
+    list.ensure_complete()
+}
+
+/// Returns the silent failure that ends a check which found something to do.
+fn would_change() -> Failure {
+    Failure::new(ExitCode::WouldChange, "")
 }

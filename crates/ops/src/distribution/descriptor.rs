@@ -1,11 +1,24 @@
 //! Plain facts about a distribution.
 
+use crate::cluster::snapshots::SnapshotFormat;
+
 /// The names, limits and capabilities of a distribution.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Descriptor {
     /// The name in messages.
     pub name: &'static str,
+    /// The format of the snapshots that the servers save.
+    pub snapshot_format: SnapshotFormat,
+    /// Whether a server verifies a snapshot that it saves, and records the result.
+    pub writes_snapshot_metadata: bool,
+    /// The time that a server's service may take to start or stop, in milliseconds.
+    pub service_timeout_ms: u64,
+    /// The permissions of the data directory.
+    pub data_dir_mode: u32,
+    /// Whether the members' hashes may differ briefly, because each compacts at its own time, or be
+    /// unavailable in a healthy cluster.
+    pub store_hash_is_best_effort: bool,
     /// Whether the cluster serves the Kubernetes API.
     pub has_kubernetes: bool,
 }

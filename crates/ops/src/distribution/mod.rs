@@ -7,14 +7,17 @@
 mod builtin;
 mod descriptor;
 mod k3s;
-pub(crate) mod snapshots;
+mod restore;
+mod snapshots;
 
 pub use descriptor::Descriptor;
 
 use crate::cluster::layout::Distribution as DistributionKind;
 
 /// Everything that operations need from a distribution.
-pub(crate) trait Distribution: Sync + snapshots::Snapshots {
+pub(crate) trait Distribution:
+    Sync + snapshots::Snapshots + restore::RestoreChecks + restore::RestoreState + restore::RestoreSteps
+{
     /// Returns the plain facts about this distribution.
     fn descriptor(&self) -> &'static Descriptor;
 }

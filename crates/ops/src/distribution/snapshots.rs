@@ -1,10 +1,24 @@
 //! The snapshot operations that differ between distributions.
 
-/// Validates snapshot settings.
+use crate::protocol::Change;
+use crate::run::Place;
+
+/// Validates snapshot settings, and builds the requests that manage snapshots on a server.
 pub(crate) trait Snapshots {
     /// Checks that the servers accept `schedule`.
     fn check_schedule(&self, schedule: &str) -> Result<(), String>;
 
     /// Checks that the servers accept the S3 `endpoint`.
     fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), String>;
+
+    /// Returns the directory with the metadata of verified snapshots. `root` is the directory that
+    /// stands for `/` on a lab host.
+    fn snapshot_metadata_dir(&self, place: &Place, root: &str) -> String;
+
+    /// Returns the changes that save a snapshot whose name starts with `base`. They delete no other
+    /// snapshot, and save locally even if S3 is unreachable.
+    fn save_snapshot_request(&self, place: &Place, base: &str) -> Vec<Change>;
+
+    /// Returns the change that removes the snapshot `name` from the node's own records, if it has any.
+    fn forget_snapshot_request(&self, place: &Place, name: &str) -> Option<Change>;
 }

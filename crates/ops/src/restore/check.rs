@@ -1,13 +1,13 @@
 //! What is checked while everything still runs.
 
-use super::super::output;
-use super::Verb;
-use super::hosts::Servers;
-use super::source::Chosen;
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
+use super::source::SelectedSnapshot;
 use crate::cluster::quorum::quorum;
 use crate::cluster::restore::{LogEnd, Seen};
 use crate::error::{ExitCode, Failure};
 use crate::protocol::{Observed, Read};
+use crate::units;
 
 /// What a server needs beside the data: log segments are made ahead.
 const SPARE_BYTES: u64 = 128 * 1024 * 1024;
@@ -17,41 +17,38 @@ const SPARE_BYTES: u64 = 128 * 1024 * 1024;
 const GROWTH: u64 = 6;
 
 /// Returns the error for a restore that is refused before anything was touched.
-pub(super) fn refused(message: String) -> Failure {
+pub(crate) fn refused(message: String) -> Failure {
     Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
 }
 
 /// Whether a server has the room.
-pub(super) fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
+fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
     let needed = snapshot_bytes.saturating_mul(GROWTH).saturating_add(SPARE_BYTES);
     if free >= needed {
         return Ok(());
     }
     Err(format!(
         "not enough room: {} are free, {} may be needed",
-        output::bytes(free),
-        output::bytes(needed)
+        units::bytes(free),
+        units::bytes(needed)
     ))
 }
 
 /// Checks everything; nothing was changed when it refuses. Gives what a person should know.
 pub(super) async fn before(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     seen: &[Seen],
     first: &str,
-    chosen: Option<&Chosen>,
+    chosen: Option<&SelectedSnapshot>,
 ) -> Result<Vec<String>, Failure> {
-    if verb.is_k3s() {
-        super::k3s::check::servers(verb, servers, seen).await?;
-        super::k3s::check::first_server(servers.get(first)?, chosen.is_none())?;
-    }
+    job.distribution.check_servers(job, servers, seen, first, chosen.is_none()).await?;
     let mut notes = Vec::new();
     for host in seen {
-        match (host.reachable, verb.is_left_out(&host.name)) {
+        match (host.reachable, job.is_left_out(&host.name)) {
             (false, false) => {
                 let halt = crate::cluster::restore::Halt::Unreachable(vec![host.name.clone()]);
-                return Err(Verb::halted(&halt, false));
+                return Err(RestoreJob::halted(&halt, false));
             }
             (true, true) => {
                 let message = format!(
@@ -60,19 +57,12 @@ pub(super) async fn before(
                 );
                 return Err(refused(message).hint("take --leave-out away, or switch the host off"));
             }
-            (false, true) if verb.is_k3s() => notes.push(super::k3s::check::left_out(&host.name)),
-            (false, true) => notes.push(format!(
-                "{} is left out: should it come back with old data, it is told so by any restored \
-                 server and fences itself",
-                host.name
-            )),
+            (false, true) => notes.push(job.distribution.left_out_note(&host.name)),
             (true, false) => {}
         }
     }
-    if let Some(version) =
-        chosen.and_then(|chosen| chosen.view.k3s.as_ref()).filter(|_| verb.is_k3s())
-    {
-        super::k3s::versions::check_versions(verb, servers, seen, version).await?;
+    if let Some(chosen) = chosen {
+        job.distribution.check_snapshot_version(job, servers, seen, &chosen.view).await?;
     }
     let bytes = if let Some(chosen) = chosen {
         chosen.view.bytes
@@ -109,8 +99,8 @@ pub(super) async fn before(
 
 /// The server whose log goes furthest, and what is to be said about it.
 pub(super) async fn furthest(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     seen: &[Seen],
     from: Option<&str>,
 ) -> Result<(String, Vec<String>), Failure> {
@@ -127,7 +117,7 @@ pub(super) async fn furthest(
     }
     let mut ends: Vec<(LogEnd, String)> = Vec::new();
     for server in &mut servers.reached {
-        if verb.is_left_out(&server.name) {
+        if job.is_left_out(&server.name) {
             continue;
         }
         let read = server.place.log_end_read();

@@ -1,24 +1,20 @@
-//! Before the first fence and after the last step: a snapshot of the state that goes, whether all
-//! members hold the same, nodes that only the snapshot knew, and agents that come back.
+//! Verifies and cleans up a restored cluster: compares the members' stores, removes nodes that only
+//! the snapshot knew, and waits for the agents.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use super::super::output::{self, Format};
-use super::super::snapshot::NewSnapshot;
-use super::Verb;
-use super::drive::Drive;
-use super::hosts::{Server, Servers};
-use super::source::Chosen;
+use super::job::RestoreJob;
+use super::server::RestoreServer;
+use super::servers::RestoreServers;
 use crate::cluster::fence::Operation;
-use crate::cluster::restore::Seen;
-use crate::cluster::snapshots::SAFETY_BASE;
-use crate::cluster::view::{ClusterView, NodeView};
+use crate::cluster::restore::Intent;
+use crate::cluster::view::NodeView;
 use crate::error::{ExitCode, Failure};
-use crate::ops::operation::ActiveOperation as Work;
-use crate::protocol::{Change, Observed, Read};
+use crate::operation::ActiveOperation;
+use crate::protocol::Observed;
 
 /// How long a node may be silent until it counts as gone: beyond what a heartbeat counts.
 const STRANGERS_LIMIT: Duration = Duration::from_secs(90);
@@ -37,130 +33,68 @@ const NODES_INTERVAL: Duration = Duration::from_secs(1);
 const STALE_CACHES: &str = "pods that watch the API, such as CoreDNS, ingress controllers and operators, may still \
     have the restored cluster's objects in their caches: restart them with `kubectl rollout restart`";
 
-impl Verb<'_> {
-    /// All steps, under the lock; before them a snapshot of what goes, after them the proof.
-    pub(super) async fn carry_out(
-        &self,
-        mut drive: Drive<'_>,
-        servers: &mut Servers<'_>,
-        work: &mut Work,
-        seen: &[Seen],
-        chosen: Option<&Chosen>,
-    ) -> Result<(), Failure> {
-        servers.lock(self.name, self.args.break_lock).await?;
-        let intent = drive.intent;
-        if !seen.iter().any(|host| host.fence.is_some()) {
-            let ready = drive.get_ready(servers, seen, chosen).await;
-            ready.map_err(|failure| failure.hint("nothing was stopped"))?;
-        }
-        if chosen.is_some() {
-            self.keep_what_goes(servers, work).await?;
-        }
-        drive.run(servers, work).await?;
-        let undid_reset = intent.operation == Operation::Rollback && intent.cluster.is_some();
-        if self.is_k3s() && undid_reset && serving(servers).is_some() {
-            self.tell("caches", STALE_CACHES)?;
-        }
-        if let Some(agreed) = self.agree(servers).await? {
-            work.note("all", "compare what the members hold", Ok(Some(agreed.clone())));
-            self.tell("agreed", &agreed)?;
-        }
-        for node in forget_strangers(self, servers).await? {
-            let text =
-                format!("node {node} is forgotten: it is not in the inventory and is silent");
-            work.note("all", &format!("forget node {node}"), Ok(None));
-            self.tell("forgotten", &text)?;
-        }
-        let missed = await_agents(self, servers).await?;
-        if !missed.is_empty() {
-            let missed = missed.join(", ");
-            let text =
-                format!("not ready again after a minute: {missed}; `k3sup-rs doctor` says why");
-            work.note("all", "wait for agents", Err(text.clone()));
-            self.tell("missed", &text)?;
-        }
-        Ok(())
+/// Verifies and cleans up the cluster after the last step of `intent`.
+pub(super) async fn run(
+    job: &RestoreJob<'_>,
+    intent: &Intent,
+    servers: &mut RestoreServers<'_>,
+    work: &mut ActiveOperation,
+) -> Result<(), Failure> {
+    let undid_reset = intent.operation == Operation::Rollback && intent.cluster.is_some();
+    if job.distribution.descriptor().has_kubernetes && undid_reset && servers.serving().is_some() {
+        job.notice("caches", STALE_CACHES)?;
     }
-
-    /// A snapshot of the present state, if it can still be taken. The old data is kept aside in any case.
-    async fn keep_what_goes(
-        &self,
-        servers: &mut Servers<'_>,
-        work: &mut Work,
-    ) -> Result<(), Failure> {
-        let text = match safety(servers).await {
-            None => {
-                "the cluster does not serve: no snapshot of its present state, the old data that \
-                     is kept aside is that state"
-                    .to_owned()
-            }
-            Some(Ok(server)) => {
-                let text = format!("a snapshot of the present state is on {server}");
-                work.note(&server, "save what goes", Ok(Some(text.clone())));
-                format!("{text}: {SAFETY_BASE}-{server}-…")
-            }
-            Some(Err(failure)) => {
-                work.note("all", "save what goes", Err(failure.message.clone()));
-                format!(
-                    "no snapshot of the present state ({}): the old data that is kept aside is that state",
-                    failure.message
-                )
-            }
-        };
-        self.tell("safety", &text)
+    if let Some(agreed) = verify_members(job, servers).await? {
+        work.note("all", "compare what the members hold", Ok(Some(agreed.clone())));
+        job.notice("agreed", &agreed)?;
     }
-
-    /// Compares what the members hold. etcd's members may compact at other moments, and then differ for a
-    /// while; and a store of K3s's that cannot be asked is no harm to the cluster.
-    async fn agree(&self, servers: &mut Servers<'_>) -> Result<Option<String>, Failure> {
-        let begun = Instant::now();
-        loop {
-            let compared = agree(self, servers).await;
-            let is_settled = matches!(compared, Ok(None | Some(Ok(_))));
-            if self.is_k3s() && !is_settled && begun.elapsed() < AGREE_LIMIT {
-                tokio::time::sleep(AGREE_INTERVAL).await;
-                continue;
-            }
-            return match compared {
-                Ok(Some(Err(differs))) => Err(Failure::new(ExitCode::HostFailed, differs).hint(
-                    "`k3sup-rs replace` the one that differs; the old data is kept aside on each server",
-                )),
-                Ok(Some(Ok(agreed))) => Ok(Some(agreed)),
-                Err(failure) if self.is_k3s() => {
-                    Ok(Some(format!("what the members hold was not compared: {}", failure.message)))
-                }
-                Ok(None) => Ok(None),
-                Err(failure) => Err(failure),
-            };
-        }
+    for node in forget_strangers(job, servers).await? {
+        let text = format!("node {node} is forgotten: it is not in the inventory and is silent");
+        work.note("all", &format!("forget node {node}"), Ok(None));
+        job.notice("forgotten", &text)?;
     }
-
-    /// Says one thing, as a line or as an event.
-    pub(super) fn tell(&self, event: &str, text: &str) -> Result<(), Failure> {
-        if self.args.output == Format::Json {
-            let line = serde_json::json!({ "event": event, "message": text });
-            return output::line(&line.to_string());
-        }
-        output::line(&format!("* {text}"))
+    let missed = await_agents(job, servers).await?;
+    if !missed.is_empty() {
+        let missed = missed.join(", ");
+        let text = format!("not ready again after a minute: {missed}; `k3sup-rs doctor` says why");
+        work.note("all", "wait for agents", Err(text.clone()));
+        job.notice("missed", &text)?;
     }
+    Ok(())
 }
 
-/// Takes a snapshot of the state that goes, if a server serves; says where. `None`: none does.
-///
-/// # Errors
-/// It failed: the server's own words.
-async fn safety(servers: &mut Servers<'_>) -> Option<Result<String, Failure>> {
-    let server = serving(servers)?;
-    let name = server.name.clone();
-    let answers = server.change(vec![NewSnapshot::request(&server.place, SAFETY_BASE)]).await;
-    Some(answers.and_then(|mut answers| {
-        let saved = NewSnapshot::from_answer(answers.pop())
-            .map_err(|why| Failure::new(ExitCode::HostFailed, format!("{name}: {why}")))?;
-        if let Some(warning) = saved.warning {
-            output::error(&format!("warning: {name}: {warning}"));
+/// The result of comparing the members' stores, with its description.
+enum Comparison {
+    Equal(String),
+    Different(String),
+}
+
+/// Checks that all members hold the same data, and describes the result. `None` if no node responds.
+async fn verify_members(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Option<String>, Failure> {
+    let is_best_effort = job.distribution.descriptor().store_hash_is_best_effort;
+    let started_at = Instant::now();
+    loop {
+        let compared = compare(job, servers).await;
+        let is_settled = matches!(compared, Ok(None | Some(Comparison::Equal(_))));
+        if is_best_effort && !is_settled && started_at.elapsed() < AGREE_LIMIT {
+            tokio::time::sleep(AGREE_INTERVAL).await;
+            continue;
         }
-        Ok(name)
-    }))
+        return match compared {
+            Ok(Some(Comparison::Different(how))) => Err(Failure::new(ExitCode::HostFailed, how).hint(
+                "`k3sup-rs replace` the one that differs; the old data is kept aside on each server",
+            )),
+            Ok(Some(Comparison::Equal(how))) => Ok(Some(how)),
+            Err(failure) if is_best_effort => {
+                Ok(Some(format!("what the members hold was not compared: {}", failure.message)))
+            }
+            Ok(None) => Ok(None),
+            Err(failure) => Err(failure),
+        };
+    }
 }
 
 /// Compares what all members hold at one revision: the same, or not, in words. `None` when no server has
@@ -168,11 +102,12 @@ async fn safety(servers: &mut Servers<'_>) -> Option<Result<String, Failure>> {
 ///
 /// # Errors
 /// One does not answer.
-async fn agree(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
-) -> Result<Option<Result<String, String>>, Failure> {
-    let asked = |server: &&mut Server| !verb.is_left_out(&server.name) && server.view.is_some();
+async fn compare(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Option<Comparison>, Failure> {
+    let asked =
+        |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
     let mut asked = servers.reached.iter_mut().filter(asked);
     let Some(server) = asked.next() else { return Ok(None) };
     // The first one says which revision is compared.
@@ -188,36 +123,21 @@ async fn agree(
     }
     if hashes.iter().all(|(_, hash)| *hash == first) {
         let members = hashes.len();
-        return Ok(Some(Ok(format!(
+        return Ok(Some(Comparison::Equal(format!(
             "{members} of {members} members hold the same: revision {revision}, hash {first:08x}"
         ))));
     }
     let each: Vec<String> =
         hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}")).collect();
-    Ok(Some(Err(format!(
+    Ok(Some(Comparison::Different(format!(
         "the members do NOT hold the same at revision {revision}: {}",
         each.join(", ")
     ))))
 }
 
-async fn hash_of(server: &mut Server, revision: i64) -> Result<(i64, u32), Failure> {
-    if server.place.k3s.is_some() {
-        let data_dir = server.place.layout.data_dir.clone();
-        let read = Read::K3sStoreHash { data_dir, revision };
-        return told(server.read(vec![read]).await?.last());
-    }
-    let own = server.view.as_ref().and_then(|view| {
-        let member = view.members.iter().find(|member| member.id == view.member_id)?;
-        member.client_urls.first().cloned()
-    });
-    let failed = |why: &str| Failure::new(ExitCode::HostFailed, format!("{}: {why}", server.name));
-    let endpoint = own.ok_or_else(|| failed("it does not say where its member serves clients"))?;
-    let data_dir = server.place.layout.data_dir.clone();
-    told(server.read(vec![Read::StoreHash { data_dir, endpoint, revision }]).await?.last())
-}
-
-fn told(answer: Option<&Observed>) -> Result<(i64, u32), Failure> {
-    match answer {
+async fn hash_of(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32), Failure> {
+    let read = server.distribution.store_hash_read(server, revision)?;
+    match server.read(vec![read]).await?.last() {
         Some(Observed::StoreHash(revision, hash)) => Ok((*revision, *hash)),
         _ => Err(Failure::new(ExitCode::HostFailed, "the executor answers something else")),
     }
@@ -225,11 +145,14 @@ fn told(answer: Option<&Observed>) -> Result<(i64, u32), Failure> {
 
 /// Waits until the agents of the inventory that the cluster knows are ready. Gives those that are not
 /// after [`AGENTS_LIMIT`].
-async fn await_agents(verb: &Verb<'_>, servers: &mut Servers<'_>) -> Result<Vec<String>, Failure> {
-    let is_agent = |node: &NodeView| verb.inventory.agents().any(|host| host.name == node.name);
+async fn await_agents(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Vec<String>, Failure> {
+    let is_agent = |node: &NodeView| job.inventory.agents().any(|host| host.name == node.name);
     let begun = Instant::now();
     loop {
-        let Some(server) = serving(servers) else { return Ok(Vec::new()) };
+        let Some(server) = servers.serving() else { return Ok(Vec::new()) };
         let nodes = server.view.iter().flat_map(|view| &view.nodes);
         let missed = nodes.filter(|node| is_agent(node) && !node.ready);
         let missed: Vec<String> = missed.map(|node| node.name.clone()).collect();
@@ -241,43 +164,30 @@ async fn await_agents(verb: &Verb<'_>, servers: &mut Servers<'_>) -> Result<Vec<
     }
 }
 
-/// A server whose node serves, as it was seen last.
-fn serving<'a>(servers: &'a mut Servers<'_>) -> Option<&'a mut Server> {
-    let serves = |view: &ClusterView| view.ready && view.leader_id.is_some();
-    servers.reached.iter_mut().find(|server| server.view.as_ref().is_some_and(serves))
-}
-
 /// Removes the records of nodes that the inventory does not have and that are silent: the snapshot
 /// knew them. One that is not in the inventory and lives stays. Gives the names of those that went.
 async fn forget_strangers(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
 ) -> Result<Vec<String>, Failure> {
     // The node of an adopted server may have another name than its host in the inventory.
-    let servers_nodes = servers.reached.iter().filter_map(|server| server.place.k3s.as_ref());
-    let mut names: Vec<String> = servers_nodes.map(|node| node.name.clone()).collect();
-    names.extend(verb.inventory.hosts.iter().map(|host| host.name.clone()));
+    let node_names =
+        servers.reached.iter().filter_map(|server| job.distribution.adopted_node_name(server));
+    let mut names: Vec<String> = node_names.collect();
+    names.extend(job.inventory.hosts.iter().map(|host| host.name.clone()));
     let known = |node: &NodeView| names.contains(&node.name);
     let mut first: BTreeMap<String, u64> = BTreeMap::new();
     let mut gone = Vec::new();
     let begun = Instant::now();
     loop {
         servers.look(None).await?;
-        let Some(server) = serving(servers) else { return Ok(gone) };
+        let Some(server) = servers.serving() else { return Ok(gone) };
         let nodes = server.view.as_ref().map(|view| view.nodes.clone()).unwrap_or_default();
         let mut undecided = false;
         for node in nodes.iter().filter(|node| !known(node)) {
             let seen = *first.entry(node.name.clone()).or_insert(node.heartbeat_unix_s);
-            if !node.ready && verb.is_k3s() {
-                server.forget_k3s_node(&node.name).await?;
-                gone.push(node.name.clone());
-            } else if !node.ready {
-                let forget = Change::ForgetNode {
-                    data_dir: server.place.layout.data_dir.clone(),
-                    supervisor: server.place.supervisor.clone(),
-                    name: node.name.clone(),
-                };
-                server.change(vec![forget]).await?;
+            if !node.ready {
+                job.distribution.forget_stale_node(server, &node.name).await?;
                 gone.push(node.name.clone());
             } else if node.heartbeat_unix_s == seen {
                 // Heard of it just before the snapshot was taken, or lives: the next heartbeat tells.

@@ -4,22 +4,24 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::super::output;
-use super::super::snapshot::BundleKey;
-use super::Verb;
-use super::hosts::{Server, Servers};
-use crate::cluster::snapshots::{SnapshotFormat, SnapshotView, check_file_name, is_safety};
+use super::RestoreRequest;
+use super::job::RestoreJob;
+use super::server::RestoreServer;
+use super::servers::RestoreServers;
+use crate::cluster::snapshots::{SnapshotView, check_file_name, is_safety};
 use crate::error::{ExitCode, Failure, chain};
 use crate::node::config::S3Config;
 use crate::node::snapshots::inspect::inspect;
 use crate::node::snapshots::s3::Bucket;
 use crate::protocol::{Observed, Read};
 use crate::secret::Secret;
+use crate::snapshot::KeySource;
+use crate::units;
 
 /// A snapshot that was read to its end.
-pub(super) struct Chosen {
+pub(super) struct SelectedSnapshot {
     /// As it was asked for.
-    pub(super) said: String,
+    pub(super) requested: String,
     /// What it is.
     pub(super) view: SnapshotView,
     /// Where it is on the server that is restored first.
@@ -32,8 +34,8 @@ pub(super) struct Chosen {
     _scratch: Option<TempDir>,
 }
 
-impl Chosen {
-    pub(super) fn words(&self) -> String {
+impl SelectedSnapshot {
+    pub(super) fn describe(&self) -> String {
         let taken =
             std::time::UNIX_EPOCH + std::time::Duration::from_secs(self.view.created_unix_s);
         let cluster = match self.view.cluster_id.as_str() {
@@ -46,7 +48,7 @@ impl Chosen {
             self.view.revision,
             self.view.keys.unwrap_or(0),
             humantime::format_rfc3339_seconds(taken),
-            output::bytes(self.view.bytes),
+            units::bytes(self.view.bytes),
         )
     }
 }
@@ -57,22 +59,24 @@ fn bad(message: impl Into<String>) -> Failure {
 
 /// Finds and verifies the snapshot; gives also the server that is restored first.
 pub(super) async fn choose(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
-    wanted: &str,
-    to: Option<&str>,
-    key: &BundleKey,
-) -> Result<(Chosen, String), Failure> {
-    let usable = |server: &&Server| !verb.is_left_out(&server.name) && server.keeps_store();
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    request: &RestoreRequest,
+) -> Result<(SelectedSnapshot, String), Failure> {
+    let RestoreRequest { snapshot: wanted, first_server, key, .. } = request;
+    let to = first_server.as_deref();
+    let usable = |server: &&RestoreServer| {
+        !job.is_left_out(&server.name) && job.distribution.runs_store(server)
+    };
     let some = servers.reached.iter().find(usable).map(|server| server.name.clone());
     let first = to.map(str::to_owned).or(some);
     let first =
         first.ok_or_else(|| Failure::new(ExitCode::Unreachable, "no server can be reached"))?;
-    if verb.inventory.servers().all(|host| host.name != first) || verb.is_left_out(&first) {
+    if job.inventory.servers().all(|host| host.name != first) || job.is_left_out(&first) {
         return Err(bad(format!("{first} is no server that takes part")));
     }
     if Path::new(wanted).is_file() {
-        return local_file(verb, wanted, key).map(|chosen| (chosen, first));
+        return local_file(job, wanted, key).map(|chosen| (chosen, first));
     }
     if key.is_given() {
         return Err(bad(format!(
@@ -80,32 +84,32 @@ pub(super) async fn choose(
         )));
     }
     if let Some(path) = wanted.strip_prefix("s3://") {
-        let (bucket, name) = named_bucket(verb, path)?;
-        return fetched(verb, wanted, &bucket, name).await.map(|chosen| (chosen, first));
+        let (bucket, name) = named_bucket(job, path)?;
+        return fetched(job, wanted, &bucket, name).await.map(|chosen| (chosen, first));
     }
-    let bucket = verb.snapshots.s3.as_ref().map(Bucket::open).transpose();
+    let bucket = job.snapshots.s3.as_ref().map(Bucket::open).transpose();
     let bucket = bucket.map_err(|error| bad(chain(&error)))?;
-    match find(verb, servers, bucket.as_ref(), wanted, to).await? {
-        Found::InS3(name) => {
+    match find(job, servers, bucket.as_ref(), wanted, to).await? {
+        SnapshotLocation::InS3(name) => {
             let bucket = bucket.ok_or_else(|| bad("there is no S3"))?;
-            fetched(verb, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
+            fetched(job, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
         }
-        Found::On(server, path) => {
+        SnapshotLocation::On(server, path) => {
             let read = Read::Snapshot { path: path.clone() };
             let answer = servers.get(&server)?.read(vec![read]).await?.pop();
             let Some(Observed::Snapshot(Some(view))) = answer else {
                 return Err(bad(format!("{server}: {path} is gone")));
             };
-            let said = wanted.to_owned();
-            let chosen = Chosen {
-                said,
+            let requested = wanted.clone();
+            let chosen = SelectedSnapshot {
+                requested,
                 view: *view,
                 path,
                 local: None,
                 bundled_token: None,
                 _scratch: None,
             };
-            sound(verb, chosen).map(|chosen| (chosen, server))
+            sound(job, chosen).map(|chosen| (chosen, server))
         }
     }
 }
@@ -115,13 +119,17 @@ fn scratch_directory() -> Result<TempDir, Failure> {
 }
 
 /// Reads a snapshot or a bundle on this machine.
-fn local_file(verb: &Verb<'_>, wanted: &str, key: &BundleKey) -> Result<Chosen, Failure> {
+fn local_file(
+    job: &RestoreJob<'_>,
+    wanted: &str,
+    key: &KeySource,
+) -> Result<SelectedSnapshot, Failure> {
     let file = std::fs::canonicalize(wanted).unwrap_or_else(|_| wanted.into());
     let scratch = scratch_directory()?;
-    let opened = key.open(&file, scratch.path());
+    let opened = key.open(job.context, &file, scratch.path());
     let (path, manifest) =
         opened.map_err(|failure| failure.hint("nothing was stopped or changed"))?;
-    let mut chosen = read_here(verb, wanted, path, scratch)?;
+    let mut chosen = read_here(job, wanted, path, scratch)?;
     match manifest {
         Some(manifest) => {
             let name = manifest.snapshot.name;
@@ -132,7 +140,7 @@ fn local_file(verb: &Verb<'_>, wanted: &str, key: &BundleKey) -> Result<Chosen, 
             chosen.bundled_token = manifest.token.map(|token| token.0);
         }
         None if key.is_given() => {
-            output::error(&format!(
+            job.context.warning(&format!(
                 "warning: {wanted} is not encrypted, so no passphrase or identity is needed"
             ));
         }
@@ -142,13 +150,13 @@ fn local_file(verb: &Verb<'_>, wanted: &str, key: &BundleKey) -> Result<Chosen, 
 }
 
 /// The bucket and the name in `BUCKET/FOLDER/NAME`. Endpoint and keys are the inventory's.
-fn named_bucket<'p>(verb: &Verb<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
+fn named_bucket<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
     let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
     if bucket.is_empty() || name.is_empty() {
         return Err(bad("it is s3://BUCKET/FOLDER/NAME"));
     }
-    let Some(known) = &verb.snapshots.s3 else {
+    let Some(known) = &job.snapshots.s3 else {
         return Err(bad("endpoint and keys of S3 are not known")
             .hint("the inventory's `snapshot.s3` has them, see docs/operations/snapshot.md"));
     };
@@ -158,32 +166,32 @@ fn named_bucket<'p>(verb: &Verb<'_>, path: &'p str) -> Result<(Bucket, &'p str),
 
 /// Brings a snapshot of S3 here, for as long as the restore lasts.
 async fn fetched(
-    verb: &Verb<'_>,
+    job: &RestoreJob<'_>,
     wanted: &str,
     bucket: &Bucket,
     name: &str,
-) -> Result<Chosen, Failure> {
+) -> Result<SelectedSnapshot, Failure> {
     let scratch = scratch_directory()?;
     check_file_name(name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
     let here = scratch.path().join(name);
     bucket.download(name, &here).await.map_err(|error| bad(chain(&error)))?;
-    read_here(verb, wanted, here, scratch)
+    read_here(job, wanted, here, scratch)
 }
 
 /// Reads a file of this machine to its end.
 fn read_here(
-    verb: &Verb<'_>,
+    job: &RestoreJob<'_>,
     wanted: &str,
     file: PathBuf,
     scratch: TempDir,
-) -> Result<Chosen, Failure> {
+) -> Result<SelectedSnapshot, Failure> {
     let view = inspect(&file).map_err(|error| bad(format!("{wanted}: {error}")))?;
-    let said = wanted.to_owned();
+    let requested = wanted.to_owned();
     let path = String::new();
     sound(
-        verb,
-        Chosen {
-            said,
+        job,
+        SelectedSnapshot {
+            requested,
             view,
             path,
             local: Some(file),
@@ -194,25 +202,17 @@ fn read_here(
 }
 
 /// Refuses what is damaged or of something else.
-fn sound(verb: &Verb<'_>, chosen: Chosen) -> Result<Chosen, Failure> {
+fn sound(job: &RestoreJob<'_>, chosen: SelectedSnapshot) -> Result<SelectedSnapshot, Failure> {
     let name = &chosen.view.name;
     if let Some(problem) = &chosen.view.problem {
         return Err(bad(format!("snapshot {name} cannot be used: {problem}")));
     }
-    match (chosen.view.format, verb.is_k3s()) {
-        (SnapshotFormat::Embedded, true) => Err(bad(format!(
-            "snapshot {name} is of k3sup-rs's own store, and this cluster is K3s's"
-        ))),
-        (SnapshotFormat::Etcd, true) if chosen.view.unhashed => Err(bad(format!(
-            "snapshot {name} cannot be used: it has no hash at its end, and K3s refuses such a copy; \
-             use one that `etcd-snapshot save` made"
-        ))),
-        (SnapshotFormat::Embedded, false) | (SnapshotFormat::Etcd, _) => Ok(chosen),
-    }
+    job.distribution.check_snapshot_format(&chosen.view).map_err(bad)?;
+    Ok(chosen)
 }
 
 /// Where a snapshot is.
-enum Found {
+enum SnapshotLocation {
     /// On this server, at this path.
     On(String, String),
     /// In S3, under this name.
@@ -221,27 +221,27 @@ enum Found {
 
 /// The newest one that is meant; on a server rather than in S3.
 async fn find(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     bucket: Option<&Bucket>,
     wanted: &str,
     to: Option<&str>,
-) -> Result<Found, Failure> {
+) -> Result<SnapshotLocation, Failure> {
     let is_meant = |view: &SnapshotView| match wanted {
         "latest" => view.problem.is_none() && !is_safety(&view.name),
         name => view.name == name,
     };
-    let mut found: Vec<((u64, bool), Found)> = Vec::new();
+    let mut found: Vec<((u64, bool), SnapshotLocation)> = Vec::new();
     for server in &mut servers.reached {
-        if verb.is_left_out(&server.name) || to.is_some_and(|to| to != server.name) {
+        if job.is_left_out(&server.name) || to.is_some_and(|to| to != server.name) {
             continue;
         }
-        let dir = verb.snapshot_dir(server);
+        let dir = job.snapshot_dir(server);
         let metadata = server.notes();
         let answer = server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
         let Some(Observed::Snapshots(views)) = answer else { continue };
         for view in views.iter().filter(|view| is_meant(view)) {
-            let place = Found::On(server.name.clone(), format!("{dir}/{}", view.name));
+            let place = SnapshotLocation::On(server.name.clone(), format!("{dir}/{}", view.name));
             found.push(((view.created_unix_s, true), place));
         }
     }
@@ -253,12 +253,12 @@ async fn find(
                 views
                     .into_iter()
                     .filter(is_meant)
-                    .map(|view| ((view.created_unix_s, false), Found::InS3(view.name))),
+                    .map(|view| ((view.created_unix_s, false), SnapshotLocation::InS3(view.name))),
             ),
             // Servers and files are enough, if they have it.
             Err(error) => {
                 unknown = format!(" (S3 does not answer: {})", chain(&error));
-                output::error(&format!("warning: S3 does not answer: {}", chain(&error)));
+                job.context.warning(&format!("warning: S3 does not answer: {}", chain(&error)));
             }
         },
     }

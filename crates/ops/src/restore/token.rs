@@ -5,13 +5,13 @@
 
 use std::path::Path;
 
-use super::super::clusters;
-use super::Verb;
-use super::hosts::Servers;
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
 use crate::cluster::fence::{Fence, Operation};
 use crate::cluster::k3s::token::short_hash;
 use crate::cluster::restore::Intent;
 use crate::cluster::snapshots::SnapshotView;
+use crate::cluster_state;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
 use crate::node::secrets;
@@ -28,7 +28,7 @@ fn parse(text: &Secret) -> Result<Token, Failure> {
 }
 
 fn known(inventory: &Inventory) -> Result<Option<Token>, Failure> {
-    clusters::known_token(inventory)?.as_ref().map(parse).transpose()
+    cluster_state::known_token(inventory)?.as_ref().map(parse).transpose()
 }
 
 fn read(path: &Path) -> Option<Token> {
@@ -37,20 +37,21 @@ fn read(path: &Path) -> Option<Token> {
 
 /// Returns the known token, all tokens on this machine, and those on the servers.
 async fn candidates(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     stamp: &str,
 ) -> Result<Vec<Token>, Failure> {
-    let cluster = &verb.inventory.cluster_name;
-    let mut tokens = Vec::from_iter(known(&verb.inventory)?);
-    tokens.extend(read(&clusters::token_file(cluster)?));
-    let entries = std::fs::read_dir(clusters::directory(cluster)?).into_iter().flatten().flatten();
+    let cluster = &job.inventory.cluster_name;
+    let mut tokens = Vec::from_iter(known(&job.inventory)?);
+    tokens.extend(read(&cluster_state::token_file(cluster)?));
+    let entries =
+        std::fs::read_dir(cluster_state::directory(cluster)?).into_iter().flatten().flatten();
     let archived =
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ARCHIVE_PREFIX));
     tokens.extend(archived.filter_map(|entry| read(&entry.path())));
-    let saved = format!("{}/token", super::k3s::backup_directory(stamp));
+    let saved = job.distribution.credentials_backup(stamp).map(|backup| format!("{backup}/token"));
     for server in &mut servers.reached {
-        for below in ["server/token", &saved] {
+        for below in std::iter::once("server/token").chain(saved.as_deref()) {
             tokens.extend(server.token_in(server.data(below)).await?);
         }
     }
@@ -58,31 +59,31 @@ async fn candidates(
 }
 
 /// Whether `token` is the one of the snapshot's cluster; `None` if the snapshot does not tell.
-fn fits(verb: &Verb<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
+fn fits(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
     if let Some(hash) = &view.token_hash {
         return Some(secrets::matches(hash, &token.password));
     }
     // K3s accepts any token for bootstrap data that was encrypted with the empty one (`pkg/cluster/storage.go`).
-    let named = |password: &Secret| view.bootstrap_keys.contains(&short_hash(password));
-    (verb.is_k3s() && !view.bootstrap_keys.is_empty())
-        .then(|| named(&token.password) || named(&Secret::default()))
+    let keys = job.distribution.bootstrap_keys(view);
+    let named = |password: &Secret| keys.contains(&short_hash(password));
+    (!keys.is_empty()).then(|| named(&token.password) || named(&Secret::default()))
 }
 
 /// Finds the token of a snapshot. `bundled` is the one that came with it. `None` if any token will do and none is known.
 pub(super) async fn of_snapshot(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     view: &SnapshotView,
     bundled: Option<&Secret>,
 ) -> Result<Option<Token>, Failure> {
-    let works = |token: &Token| fits(verb, view, token) != Some(false);
-    let mut tokens = Vec::from_iter(known(&verb.inventory)?);
+    let works = |token: &Token| fits(job, view, token) != Some(false);
+    let mut tokens = Vec::from_iter(known(&job.inventory)?);
     tokens.extend(bundled.map(parse).transpose()?);
     // A token in the inventory is never passed over for one that the user did not name.
-    if verb.inventory.token.is_none() {
-        tokens.extend(candidates(verb, servers, "").await?);
+    if job.inventory.token.is_none() {
+        tokens.extend(candidates(job, servers, "").await?);
     }
-    let is_locked = view.token_hash.is_some() || verb.is_k3s() && !view.bootstrap_keys.is_empty();
+    let is_locked = view.token_hash.is_some() || !job.distribution.bootstrap_keys(view).is_empty();
     let message = match tokens.iter().find(|token| works(token)) {
         Some(token) => return Ok(Some(token.clone())),
         None if !is_locked => return Ok(None),
@@ -98,8 +99,8 @@ pub(super) async fn of_snapshot(
 
 /// Returns the token that the servers have now, or else the known one.
 pub(super) async fn current(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     first: &str,
 ) -> Result<Option<Token>, Failure> {
     let mut found = None;
@@ -107,19 +108,14 @@ pub(super) async fn current(
         let token = server.token_in(server.data("server/token")).await?;
         found = if server.name == first { token.or(found) } else { found.or(token) };
     }
-    // The built-in node keeps its token in the store, and the file may be older.
-    let known = known(&verb.inventory)?;
-    Ok(if verb.is_k3s() {
-        found.or(known)
-    } else {
-        found.filter(|_| verb.inventory.token.is_some()).or(known)
-    })
+    let known = known(&job.inventory)?;
+    Ok(job.distribution.current_token(found, known, job.inventory.token.is_some()))
 }
 
 /// Finds the token that the cluster has after `intent`, which `fence` recorded when the restore started.
 pub(super) async fn of_fence(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     intent: &Intent,
     fence: &Fence,
 ) -> Result<Option<Token>, Failure> {
@@ -128,8 +124,8 @@ pub(super) async fn of_fence(
     } else {
         &fence.token_hash
     };
-    let Some(hash) = hash else { return known(&verb.inventory) };
-    let tokens = candidates(verb, servers, fence.stamp()).await?;
+    let Some(hash) = hash else { return known(&job.inventory) };
+    let tokens = candidates(job, servers, fence.stamp()).await?;
     let found = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
     found.map(Some).ok_or_else(|| {
         let message = format!(
@@ -150,11 +146,13 @@ pub(super) fn generate() -> Result<Token, Failure> {
 /// Stores `token` next to the cluster's token, where a resumed restore or a rollback finds it.
 pub(super) fn archive(inventory: &Inventory, token: &Token) -> Result<(), Failure> {
     let cluster = &inventory.cluster_name;
-    if read(&clusters::token_file(cluster)?).is_some_and(|kept| kept.password == token.password) {
+    if read(&cluster_state::token_file(cluster)?)
+        .is_some_and(|kept| kept.password == token.password)
+    {
         return Ok(());
     }
     let name = format!("{ARCHIVE_PREFIX}{}", short_hash(&token.password));
-    write(&clusters::private_directory(cluster)?.join(name), &token.password)
+    write(&cluster_state::private_directory(cluster)?.join(name), &token.password)
 }
 
 /// Makes `token` the one that later commands use. It is stored without a CA hash, since the CA may have changed.
@@ -170,11 +168,11 @@ pub(super) fn make_current(
         other.password == token.password && !is_other_ca
     };
     let cluster = &inventory.cluster_name;
-    let path = clusters::token_file(cluster)?;
+    let path = cluster_state::token_file(cluster)?;
     let kept = read(&path);
     let named = inventory.token.as_ref().map(parse).transpose()?;
     if !kept.as_ref().or(named.as_ref()).is_some_and(works) {
-        let directory = clusters::private_directory(cluster)?;
+        let directory = cluster_state::private_directory(cluster)?;
         if let Some(kept) = kept.filter(|kept| kept.password != token.password) {
             write(
                 &directory.join(format!("{ARCHIVE_PREFIX}{}", short_hash(&kept.password))),
@@ -193,5 +191,5 @@ pub(super) fn make_current(
 
 fn write(path: &Path, password: &Secret) -> Result<(), Failure> {
     files::write_private(path, password.expose().as_bytes())
-        .map_err(|error| clusters::failed(path, &error))
+        .map_err(|error| cluster_state::io_failure(path, &error))
 }

@@ -1,34 +1,37 @@
-//! Opening a bundle that `snapshot fetch` wrote, for `snapshot push` and `restore`.
+//! The keys of encrypted snapshot bundles.
 
 use std::path::{Path, PathBuf};
 
-use super::fetch::passphrase;
+use crate::context::Context;
 use crate::error::{ExitCode, Failure};
 use crate::node::snapshots::bundle::{self, Key, Manifest};
 use crate::pki::files;
 use crate::secret::Secret;
 
-/// The key that decrypts a bundle. Without one, the passphrase is asked for.
-#[derive(Debug, Default, clap::Args)]
-pub struct BundleKey {
-    /// File with the age identity that decrypts a bundle
-    #[arg(long, value_name = "FILE")]
-    identity: Option<PathBuf>,
-    /// File with the passphrase of a bundle
-    #[arg(long, value_name = "FILE", conflicts_with = "identity")]
-    passphrase_file: Option<PathBuf>,
+/// The source of the key that encrypts or decrypts a bundle.
+#[derive(Clone, Debug)]
+pub enum KeySource {
+    /// Asks the observer for a passphrase, if one is needed.
+    Ask,
+    /// A file with a passphrase.
+    PassphraseFile(PathBuf),
+    /// A file with age identities, which only decrypt.
+    IdentityFile(PathBuf),
+    /// The key itself.
+    Key(Key),
 }
 
-impl BundleKey {
-    /// Whether a key was given on the command line.
-    pub(in crate::cli) fn is_given(&self) -> bool {
-        self.identity.is_some() || self.passphrase_file.is_some()
+impl KeySource {
+    /// Returns whether the caller supplied a key.
+    pub(crate) fn is_given(&self) -> bool {
+        !matches!(self, Self::Ask)
     }
 
     /// Decrypts `file` into the directory `scratch` if it is a bundle, and returns the path of the snapshot with the
     /// bundle's manifest. Any other file is returned as it is.
-    pub(in crate::cli) fn open(
+    pub(crate) fn open(
         &self,
+        context: &Context,
         file: &Path,
         scratch: &Path,
     ) -> Result<(PathBuf, Option<Manifest>), Failure> {
@@ -37,22 +40,42 @@ impl BundleKey {
         if !bundle::is_sealed(file).map_err(|error| failed(error.to_string()))? {
             return Ok((file.to_owned(), None));
         }
-        let key = self.read()?;
+        let key = self.read(context, false)?;
         // The name in the manifest is not trusted to be a file name.
         let place = scratch.join("snapshot");
         let manifest = bundle::open(file, &key, |_| place.clone());
         manifest.map(|manifest| (place, Some(manifest))).map_err(|error| failed(error.to_string()))
     }
 
-    fn read(&self) -> Result<Key, Failure> {
-        let Some(file) = &self.identity else {
-            return passphrase(self.passphrase_file.as_deref(), false);
-        };
-        let bad = |why: String| {
-            Failure::new(ExitCode::BadInput, format!("--identity {}: {why}", file.display()))
-        };
-        let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
-        let text = text.ok_or_else(|| bad("it is not there".to_owned()))?;
-        Ok(Key::Keys(text.lines().map(Secret::new).collect()))
+    /// Returns the key for an existing bundle or, if `is_new`, for one that is about to be created.
+    pub(super) fn read(&self, context: &Context, is_new: bool) -> Result<Key, Failure> {
+        match self {
+            Self::Ask => context.observer().bundle_passphrase(is_new).map(Key::Passphrase),
+            Self::PassphraseFile(file) => read_passphrase(file),
+            Self::IdentityFile(file) => read_identities(file),
+            Self::Key(key) => Ok(key.clone()),
+        }
     }
+}
+
+fn read_identities(file: &Path) -> Result<Key, Failure> {
+    let bad = |why: String| {
+        Failure::new(ExitCode::BadInput, format!("--identity {}: {why}", file.display()))
+    };
+    let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
+    let text = text.ok_or_else(|| bad("it is not there".to_owned()))?;
+    Ok(Key::Keys(text.lines().map(Secret::new).collect()))
+}
+
+fn read_passphrase(file: &Path) -> Result<Key, Failure> {
+    let bad = |why: String| {
+        Failure::new(ExitCode::BadInput, format!("--passphrase-file {}: {why}", file.display()))
+    };
+    let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
+    let text = text.ok_or_else(|| bad("it is not there".to_owned()))?;
+    let text = text.trim_end_matches(['\n', '\r']);
+    if text.is_empty() {
+        return Err(bad("it is empty".to_owned()));
+    }
+    Ok(Key::Passphrase(Secret::new(text)))
 }

@@ -1,107 +1,104 @@
-//! `k3sup-rs snapshot push`: a bundle or a snapshot goes to a server.
+//! Uploads a snapshot or the contents of a bundle to a server.
 
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
-
-use super::places::{Places, Server, called, directory_of, put};
 use super::settings;
-use super::{BundleKey, Common, Hold};
-use crate::cli::output::{Format, bytes as shown_bytes};
-use crate::cli::{clusters, output};
-use crate::cluster::layout::Distribution;
+use super::stores::{SnapshotServer, SnapshotStores, directory_of, put};
+use super::{KeySource, SnapshotEvent};
 use crate::cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
+use crate::context::Context;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
 use crate::node::snapshots::bundle::Manifest;
 use crate::node::snapshots::inspect::inspect;
+use crate::operation::ActiveOperation;
 use crate::pki::{Token, files};
 use crate::protocol::{Change, FileContent};
 use crate::secret::Secret;
+use crate::{cluster_state, distribution, units};
 
-/// What goes where.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs snapshot push backup.age -i inventory.yaml --identity key.txt
-  k3sup-rs snapshot push backup.age -i inventory.yaml --to server2      asks for the passphrase
-  k3sup-rs snapshot push plain.snap -i inventory.yaml --as on-demand-server1-1755900000
-
-A bundle's token is kept for the cluster when none is known here yet.")]
-pub struct Args {
-    /// The bundle or the snapshot
-    file: PathBuf,
-    #[command(flatten)]
-    common: Common,
-    /// To this server [default: the first that is reached]
-    #[arg(long, value_name = "SERVER")]
-    to: Option<String>,
-    /// Its name there [default: the bundle's, or the file's]
-    #[arg(long = "as", value_name = "NAME")]
-    name: Option<String>,
-    #[command(flatten)]
-    key: BundleKey,
-    /// Only say what would be done; ends with 7
-    #[arg(long, short = 'C')]
-    check: bool,
-    #[command(flatten)]
-    hold: Hold,
+/// A request to upload a snapshot or a bundle to a server.
+#[derive(Clone, Debug)]
+pub struct PushRequest {
+    /// The snapshot or bundle.
+    pub file: PathBuf,
+    /// The server. By default, the first one that is reachable.
+    pub to: Option<String>,
+    /// The snapshot's name on the server. By default, its name in the bundle, or the file's name.
+    pub name: Option<String>,
+    /// The key that decrypts a bundle.
+    pub key: KeySource,
 }
 
-/// Opens it, reads it to its end, and brings it to a server, where it is read again.
-pub(super) async fn run(args: Args) -> Result<(), Failure> {
-    let (inventory, reach) = args.common.open()?;
-    let settings = settings(&inventory)?;
+/// The result of [`push`].
+#[derive(Clone, Debug)]
+pub struct PushOutcome {
+    /// The name of the server.
+    pub server: String,
+    /// The snapshot's name on the server.
+    pub name: String,
+    /// The metadata of the local file.
+    pub snapshot: SnapshotView,
+    /// False in check mode, and if the server already had the snapshot.
+    pub uploaded: bool,
+}
+
+impl PushOutcome {
+    /// Returns the snapshot's name, revision and size as text.
+    pub fn describe(&self) -> String {
+        format!(
+            "{}, revision {}, {}",
+            self.name,
+            self.snapshot.revision,
+            units::bytes(self.snapshot.bytes)
+        )
+    }
+}
+
+/// Uploads a snapshot and verifies it before and after. Stores a bundle's token if the cluster's
+/// token is not known yet.
+pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcome, Failure> {
+    let inventory = context.inventory()?;
+    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let scratch = tempfile::tempdir();
-    let scratch = scratch.map_err(|error| clusters::failed(&std::env::temp_dir(), &error))?;
-    let (path, manifest) = args.key.open(&args.file, scratch.path())?;
-    let view = inspect(&path).map_err(|error| clusters::failed(&path, &error))?;
+    let scratch =
+        scratch.map_err(|error| cluster_state::io_failure(&std::env::temp_dir(), &error))?;
+    let (path, manifest) = request.key.open(context, &request.file, scratch.path())?;
+    let view = inspect(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
     fits(&view, &inventory)?;
     let usual = manifest.as_ref().map_or(&view.name, |manifest| &manifest.snapshot.name);
-    let name = args.name.as_ref().unwrap_or(usual).clone();
+    let name = request.name.as_ref().unwrap_or(usual).clone();
     let named = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
     if !named {
         let message = format!("`{name}` is not the name of a snapshot: NAME-NODE-SECONDS[.zip]");
         return Err(Failure::new(ExitCode::BadInput, message).hint("give it one with --as"));
     }
-    let mut places = Places::open(&inventory, &reach, &settings).await?;
-    let there = match &args.to {
-        Some(to) => places.servers.iter().find(|server| server.name == *to),
-        None => places.servers.first(),
+    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let there = match &request.to {
+        Some(to) => stores.servers.iter().find(|server| server.name == *to),
+        None => stores.servers.first(),
     };
     let to = there.map(|server| server.name.clone()).ok_or_else(|| {
-        let wanted = args.to.as_deref().unwrap_or("any server");
-        let message = format!("cannot reach {wanted}\n{}", places.problems.join("\n"));
+        let wanted = request.to.as_deref().unwrap_or("any server");
+        let message = format!("cannot reach {wanted}\n{}", stores.problems.join("\n"));
         Failure::new(ExitCode::Unreachable, message.trim_end())
     })?;
-    if args.check {
-        let text = format!("would bring {} to {to}", words(&name, &view));
-        let value = json!({ "would_push": name, "to": to, "snapshot": view });
-        args.common.tell(&text, &value)?;
-        return Err(Failure::new(ExitCode::WouldChange, ""));
+    let mut outcome = PushOutcome { server: to, name, snapshot: view, uploaded: false };
+    if context.options.check {
+        return Ok(outcome);
     }
-    let work = args.common.work("snapshot push", &inventory, args.hold)?;
-    places
-        .hold(work, async |places, work| {
-            let server = places.server(&to).ok_or_else(|| failed(format!("{to} is gone")))?;
-            let sent = send(server, &path, &view, &name).await;
-            let noted = sent.as_ref().map(|_| Some(words(&name, &view)));
-            work.note(&to, "push", noted.map_err(|failure| failure.message.clone()));
-            let sent = sent?;
-            let words = words(&name, &view);
-            let text = if sent {
-                format!("{to}: {words}, verified")
-            } else {
-                format!("{to} has {words} already")
-            };
-            args.common.tell(&text, &json!({ "where": to, "sent": sent, "snapshot": view }))?;
-            manifest.map_or(Ok(()), |manifest| keep_token(&args, &inventory, &manifest))
-        })
-        .await
-}
-
-fn words(name: &str, view: &SnapshotView) -> String {
-    format!("{name}, revision {}, {}", view.revision, shown_bytes(view.bytes))
+    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
+        let to = &outcome.server;
+        let server = stores.server(to).ok_or_else(|| failed(format!("{to} is gone")))?;
+        let sent = send(server, &path, &outcome.snapshot, &outcome.name).await;
+        let noted = sent.as_ref().map(|_| Some(outcome.describe()));
+        work.note(to, "push", noted.map_err(|failure| failure.message.clone()));
+        outcome.uploaded = sent?;
+        context.observer().snapshot_event(&SnapshotEvent::Pushed(&outcome))?;
+        manifest.map_or(Ok(()), |manifest| keep_token(context, &inventory, &manifest))
+    };
+    stores.with_lock(context, &inventory, "snapshot push", act).await?;
+    Ok(outcome)
 }
 
 fn failed(why: String) -> Failure {
@@ -110,7 +107,7 @@ fn failed(why: String) -> Failure {
 
 /// Brings it to the server and reads it there; false when it was there already.
 async fn send(
-    server: &mut Server,
+    server: &mut SnapshotServer,
     path: &Path,
     view: &SnapshotView,
     name: &str,
@@ -145,24 +142,21 @@ fn fits(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
         let why = "it has no hash at its end: use one that `etcd-snapshot save` made";
         return Err(Failure::new(ExitCode::Refused, why));
     }
-    let wanted = match inventory.distribution {
-        Distribution::Embedded => SnapshotFormat::Embedded,
-        Distribution::K3s => SnapshotFormat::Etcd,
-    };
-    if view.format == wanted {
+    let descriptor = distribution::describe(inventory.distribution);
+    if view.format == descriptor.snapshot_format {
         return Ok(());
     }
     let other = match view.format {
         SnapshotFormat::Embedded => "k3sup-rs",
         SnapshotFormat::Etcd => "etcd or K3s",
     };
-    let own = called(inventory.distribution);
+    let own = descriptor.name;
     let message = format!("it is a snapshot of {other}, and the inventory's cluster is {own}'s");
     Err(Failure::new(ExitCode::Refused, message))
 }
 
 fn changes(
-    server: &Server,
+    server: &SnapshotServer,
     path: &Path,
     view: &SnapshotView,
     name: &str,
@@ -180,21 +174,22 @@ fn changes(
 }
 
 /// Keeps the bundle's token when none is known here. Another one stays, and that is said.
-fn keep_token(args: &Args, inventory: &Inventory, manifest: &Manifest) -> Result<(), Failure> {
+fn keep_token(
+    context: &Context,
+    inventory: &Inventory,
+    manifest: &Manifest,
+) -> Result<(), Failure> {
     let Some(token) = &manifest.token else { return Ok(()) };
-    let Some(known) = clusters::known_token(inventory)? else {
-        let path = clusters::token_file(&inventory.cluster_name)?;
-        clusters::private_directory(&inventory.cluster_name)?;
+    let Some(known) = cluster_state::known_token(inventory)? else {
+        let path = cluster_state::token_file(&inventory.cluster_name)?;
+        cluster_state::private_directory(&inventory.cluster_name)?;
         files::write_private(&path, token.0.expose().as_bytes())
-            .map_err(|error| clusters::failed(&path, &error))?;
-        if args.common.output == Format::Text {
-            output::line(&format!("the bundle's token is now in {}", path.display()))?;
-        }
-        return Ok(());
+            .map_err(|error| cluster_state::io_failure(&path, &error))?;
+        return context.progress(&format!("the bundle's token is now in {}", path.display()));
     };
     let password = |secret: &Secret| Token::parse(secret.expose()).map(|token| token.password).ok();
     if password(&known) != password(&token.0) {
-        output::error(
+        context.warning(
             "warning: the bundle's token is not the one known here: a restore wants the bundle's",
         );
     }

@@ -1,124 +1,123 @@
-//! `k3sup-rs snapshot save`.
+//! Saves and verifies snapshots on servers.
 
-use serde_json::json;
-
-use super::places::{Places, Server};
 use super::settings;
-use super::{Common, Hold, NewSnapshot};
-use crate::cli::output::{self, Format};
+use super::stores::{SnapshotServer, SnapshotStores};
+use super::{NewSnapshot, SnapshotEvent, SnapshotList, StoredSnapshot};
 use crate::cluster::snapshots::{SnapshotView, check_base};
+use crate::context::Context;
 use crate::error::{ExitCode, Failure};
-use crate::ops::operation::ActiveOperation as Work;
+use crate::operation::ActiveOperation;
+use crate::units;
 
-/// How a snapshot is taken.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs snapshot save -i inventory.yaml
-  k3sup-rs snapshot save -i inventory.yaml --name before-upgrade --on server2
-  k3sup-rs snapshot save -i inventory.yaml --all           one on each server")]
-pub struct Args {
-    #[command(flatten)]
-    common: Common,
-    /// What its name begins with; the server's name and the time follow
-    #[arg(long, default_value = "on-demand")]
-    name: String,
-    /// On this server
-    #[arg(long, value_name = "SERVER")]
-    on: Option<String>,
-    /// On every server
-    #[arg(long, conflicts_with = "on")]
-    all: bool,
-    /// Only say what would be done; ends with 7
-    #[arg(long, short = 'C')]
-    check: bool,
-    #[command(flatten)]
-    hold: Hold,
+/// The servers on which a snapshot is saved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SaveTarget {
+    /// The first server that can save one.
+    #[default]
+    Any,
+    /// The server with this name.
+    Server(String),
+    /// Every server.
+    All,
 }
 
-/// Takes one, reads it back, and says where it is.
-pub(super) async fn run(args: Args) -> Result<(), Failure> {
-    check_base(&args.name).map_err(|why| {
-        Failure::new(ExitCode::BadInput, format!("the name `{}` {why}", args.name))
+/// A request to save a snapshot.
+#[derive(Clone, Debug)]
+pub struct SaveRequest {
+    /// The start of the snapshot's name. The server's name and the time follow.
+    pub name: String,
+    /// The servers that save one.
+    pub target: SaveTarget,
+}
+
+/// The result of [`save`].
+#[derive(Clone, Debug)]
+pub enum SaveOutcome {
+    /// Check mode: nothing was saved.
+    Planned {
+        /// The reachable servers that would be tried.
+        servers: Vec<String>,
+    },
+    /// The snapshots were saved and verified.
+    Saved(SnapshotList),
+}
+
+/// Saves a snapshot, and verifies it by reading it back.
+pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcome, Failure> {
+    check_base(&request.name).map_err(|why| {
+        Failure::new(ExitCode::BadInput, format!("the name `{}` {why}", request.name))
     })?;
-    let (inventory, reach) = args.common.open()?;
-    let settings = settings(&inventory)?;
-    let mut places = Places::open(&inventory, &reach, &settings).await?;
-    if let Some(on) = &args.on {
+    let inventory = context.inventory()?;
+    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    if let SaveTarget::Server(on) = &request.target {
         if inventory.servers().all(|host| host.name != *on) {
             let message = format!("{on} is not a server of the inventory");
             return Err(Failure::new(ExitCode::BadInput, message));
         }
-        places.servers.retain(|server| server.name == *on);
+        stores.servers.retain(|server| server.name == *on);
     }
-    if args.check {
-        let names: Vec<&str> = places.servers.iter().map(|server| server.name.as_str()).collect();
-        let quantity = if args.all { "each of" } else { "the first that can of" };
-        let text = format!("would take a snapshot on {quantity}: {}", names.join(", "));
-        args.common.tell(&text, &json!({ "would_save_on": names, "all": args.all }))?;
-        return Err(Failure::new(ExitCode::WouldChange, ""));
+    if context.options.check {
+        let servers = stores.servers.into_iter().map(|server| server.name).collect();
+        return Ok(SaveOutcome::Planned { servers });
     }
-    let work = args.common.work("snapshot save", &inventory, args.hold)?;
-    let wanted = if args.all { inventory.servers().count() } else { 1 };
-    let problems =
-        places.hold(work, async |places, work| all(&args, places, work, wanted).await).await?;
-    for problem in problems {
-        output::error(&format!("warning: {problem}"));
-    }
-    Ok(())
+    let wanted = if request.target == SaveTarget::All { inventory.servers().count() } else { 1 };
+    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
+        save_on_servers(context, request, stores, work, wanted).await
+    };
+    stores.with_lock(context, &inventory, "snapshot save", act).await.map(SaveOutcome::Saved)
 }
 
-/// Takes them and says so; gives what did not work beside it.
-async fn all(
-    args: &Args,
-    places: &mut Places,
-    work: &mut Work,
+/// Saves snapshots until there are `wanted` of them, and reports them even if there are fewer.
+async fn save_on_servers(
+    context: &Context,
+    request: &SaveRequest,
+    stores: &mut SnapshotStores,
+    work: &mut ActiveOperation,
     wanted: usize,
-) -> Result<Vec<String>, Failure> {
+) -> Result<SnapshotList, Failure> {
     let mut saved = Vec::new();
-    let mut problems = places.problems.clone();
-    for server in &mut places.servers {
-        let taken = take(server, &args.name).await;
-        let noted = taken.as_ref().map(|(view, _)| Some(words(view))).map_err(Clone::clone);
+    let mut problems = stores.problems.clone();
+    for server in &mut stores.servers {
+        let taken = take(server, &request.name).await;
+        let noted =
+            taken.as_ref().map(|(view, _)| Some(describe_saved(view))).map_err(Clone::clone);
         work.note(&server.name, "save", noted);
         match taken {
             Ok((view, warning)) => {
                 problems.extend(warning.map(|text| format!("{}: {text}", server.name)));
-                saved.push((server.name.clone(), view));
+                saved.push(StoredSnapshot { place: server.name.clone(), view });
             }
             Err(problem) => problems.push(format!("{}: {problem}", server.name)),
         }
-        if !args.all && !saved.is_empty() {
+        if saved.len() == wanted {
             break;
         }
     }
-    match args.common.output {
-        Format::Text => {
-            for (server, view) in &saved {
-                output::line(&format!("{server}: {}", words(view)))?;
-            }
-        }
-        Format::Json => {
-            let saved: Vec<_> = saved.iter().map(|(_, view)| view).collect();
-            output::json(&json!({ "snapshots": saved, "problems": problems }))?;
-        }
-    }
+    context
+        .observer()
+        .snapshot_event(&SnapshotEvent::Saved { snapshots: &saved, problems: &problems })?;
     if saved.len() < wanted {
         let message =
             format!("snapshots taken: {} of {wanted}\n{}", saved.len(), problems.join("\n"));
         return Err(Failure::new(ExitCode::HostFailed, message));
     }
-    Ok(problems)
+    Ok(SnapshotList { snapshots: saved, problems })
 }
 
-fn words(view: &SnapshotView) -> String {
-    let (name, revision, bytes) = (&view.name, view.revision, output::bytes(view.bytes));
+/// Describes a snapshot that was just saved.
+pub fn describe_saved(view: &SnapshotView) -> String {
+    let (name, revision, bytes) = (&view.name, view.revision, units::bytes(view.bytes));
     format!("{name} saved and verified: revision {revision}, {bytes}")
 }
 
 /// Takes one on a server, and reads it there; with what did not work beside it.
-async fn take(server: &mut Server, base: &str) -> Result<(SnapshotView, Option<String>), String> {
-    let answers = server.session.change(vec![NewSnapshot::request(&server.place, base)]).await;
+async fn take(
+    server: &mut SnapshotServer,
+    base: &str,
+) -> Result<(SnapshotView, Option<String>), String> {
+    let answers =
+        server.session.change(server.distribution.save_snapshot_request(&server.place, base)).await;
     let answer = answers.map_err(|error| error.to_string())?.pop();
     let answer = answer.transpose().map_err(|error| error.to_string())?;
     let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;
@@ -127,8 +126,7 @@ async fn take(server: &mut Server, base: &str) -> Result<(SnapshotView, Option<S
     if let Some(problem) = &view.problem {
         return Err(format!("{name} was saved and is not right: {problem}"));
     }
-    // This program's own servers do it themselves.
-    if server.place.k3s.is_some() {
+    if !server.distribution.descriptor().writes_snapshot_metadata {
         server.note(&view).await;
     }
     Ok((view, warning))

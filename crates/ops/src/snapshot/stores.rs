@@ -6,27 +6,29 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::SnapshotSettings;
-use crate::cli::target;
-use crate::cluster::layout::{Distribution, Role, kept};
+use crate::cluster::layout::{Role, kept};
 use crate::cluster::snapshots::SnapshotView;
+use crate::context::Context;
+use crate::distribution::{self, Distribution};
 use crate::error::{ExitCode, Failure, chain};
 use crate::inventory::{Host, Inventory};
 use crate::node::snapshots::s3::Bucket;
-use crate::ops::operation::ActiveOperation as Work;
+use crate::operation::ActiveOperation;
 use crate::protocol::{Change, FileContent, Observed, Read};
 use crate::remote::Session;
 use crate::run::address::Place;
 use crate::run::reach::Reach;
 use crate::template::Engine;
 
-/// What S3 is called among the places.
-pub(super) const S3: &str = "s3";
+/// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
+pub const S3: &str = "s3";
 
 /// A server that is reached.
-pub(super) struct Server {
+pub(super) struct SnapshotServer {
     pub(super) name: String,
     pub(super) session: Box<dyn Session>,
     pub(super) place: Place,
+    pub(super) distribution: &'static dyn Distribution,
     /// Directory that stands for `/`; empty outside a lab.
     root: String,
     /// Its snapshots.
@@ -35,24 +37,26 @@ pub(super) struct Server {
     pub(super) metadata: String,
 }
 
-/// A snapshot and where it is: a server's name, or [`S3`].
+/// A snapshot and its location.
 #[derive(Clone, Debug, serde::Serialize)]
-pub(super) struct Found {
+pub struct StoredSnapshot {
+    /// The name of the server that has it, or [`S3`].
     #[serde(rename = "where")]
-    pub(super) place: String,
+    pub place: String,
+    /// Its metadata.
     #[serde(flatten)]
-    pub(super) view: SnapshotView,
+    pub view: SnapshotView,
 }
 
 /// All places that answer.
-pub(super) struct Places {
-    pub(super) servers: Vec<Server>,
+pub(super) struct SnapshotStores {
+    pub(super) servers: Vec<SnapshotServer>,
     pub(super) bucket: Option<Bucket>,
     /// Who does not answer, and why.
     pub(super) problems: Vec<String>,
 }
 
-impl Places {
+impl SnapshotStores {
     /// Reaches all servers at once.
     ///
     /// # Errors
@@ -86,15 +90,16 @@ impl Places {
     }
 
     /// The snapshots of all places, oldest first.
-    pub(super) async fn list(&mut self) -> Vec<Found> {
+    pub(super) async fn list(&mut self) -> Vec<StoredSnapshot> {
         let mut found = Vec::new();
-        let listed = join_all(self.servers.iter_mut().map(Server::list)).await;
+        let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
         for (server, listed) in self.servers.iter().zip(listed) {
             let place = server.name.clone();
             match listed {
                 Ok(views) => {
-                    found
-                        .extend(views.into_iter().map(|view| Found { place: place.clone(), view }));
+                    found.extend(
+                        views.into_iter().map(|view| StoredSnapshot { place: place.clone(), view }),
+                    );
                 }
                 Err(problem) => self.problems.push(format!("{place}: {problem}")),
             }
@@ -102,8 +107,9 @@ impl Places {
         if let Some(bucket) = &self.bucket {
             match bucket.list().await {
                 Ok(views) => {
-                    found
-                        .extend(views.into_iter().map(|view| Found { place: S3.to_owned(), view }));
+                    found.extend(
+                        views.into_iter().map(|view| StoredSnapshot { place: S3.to_owned(), view }),
+                    );
                 }
                 Err(error) => self.problems.push(chain(&error)),
             }
@@ -112,13 +118,17 @@ impl Places {
         found
     }
 
-    /// Does what changes something: under the operators' lock on all servers that are reached, and
-    /// noted in a journal.
-    pub(super) async fn hold<T>(
+    /// Runs `act` with all reachable servers locked, and journals it as the command `what`.
+    pub(super) async fn with_lock<T>(
         &mut self,
-        mut work: Work,
-        act: impl AsyncFnOnce(&mut Self, &mut Work) -> Result<T, Failure>,
+        context: &Context,
+        inventory: &Inventory,
+        what: &str,
+        act: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        let options = &context.options;
+        let mut work =
+            ActiveOperation::begin(what, &options.inventory, inventory, options.break_lock)?;
         let mut done = Ok(());
         for server in &mut self.servers {
             if done.is_ok() {
@@ -135,8 +145,15 @@ impl Places {
         work.end(done)
     }
 
+    /// Returns the error for a snapshot `name` that no reachable store has.
+    pub(super) fn not_found(&self, name: &str) -> Failure {
+        let message = format!("there is no snapshot {name}\n{}", self.problems.join("\n"));
+        Failure::new(ExitCode::Error, message.trim_end())
+            .hint("what there is: `k3sup-rs snapshot ls`")
+    }
+
     /// The server of this name.
-    pub(super) fn server(&mut self, name: &str) -> Option<&mut Server> {
+    pub(super) fn server(&mut self, name: &str) -> Option<&mut SnapshotServer> {
         self.servers.iter_mut().find(|server| server.name == name)
     }
 }
@@ -146,9 +163,10 @@ async fn server(
     reach: &Reach,
     settings: &SnapshotSettings,
     host: &Host,
-) -> Result<Server, String> {
-    let mut session = target::session(reach, host).await.map_err(|failure| failure.message)?;
-    let facts = target::facts(session.as_mut()).await;
+) -> Result<SnapshotServer, String> {
+    let mut session =
+        crate::server::session(reach, host).await.map_err(|failure| failure.message)?;
+    let facts = crate::server::facts(session.as_mut()).await;
     let facts = facts.map_err(|why| format!("{}: {why}", host.name))?;
     let place = Place::of(
         &Engine::new(),
@@ -163,25 +181,19 @@ async fn server(
     let usual = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
     let usual = usual.map_or_else(|| format!("{data}/server/db/snapshots"), str::to_owned);
     let root = facts.lab_root.clone().unwrap_or_default();
-    Ok(Server {
+    let distribution = distribution::select(inventory.distribution);
+    Ok(SnapshotServer {
+        distribution,
         name: host.name.clone(),
         dir: settings.dir.clone().unwrap_or(usual),
-        metadata: notes(&place, &root),
+        metadata: distribution.snapshot_metadata_dir(&place, &root),
         root,
         place,
         session,
     })
 }
 
-/// Directory of what is noted of snapshots. K3s has texts of its own beside its data, which it reads.
-pub(in crate::cli) fn notes(place: &Place, root: &str) -> String {
-    match place.k3s {
-        None => format!("{}/server/db/.metadata", place.layout.data_dir),
-        Some(_) => format!("{root}/var/lib/k3sup-rs/snapshots"),
-    }
-}
-
-impl Server {
+impl SnapshotServer {
     async fn list(&mut self) -> Result<Vec<SnapshotView>, String> {
         let read = Read::Snapshots { dir: self.dir.clone(), metadata: self.metadata.clone() };
         match self.look(read).await? {
@@ -257,13 +269,5 @@ pub(super) fn put(path: &str, content: FileContent) -> Change {
         group: None,
         backup: false,
         validate: Vec::new(),
-    }
-}
-
-/// The distribution in a person's words.
-pub(super) fn called(distribution: Distribution) -> &'static str {
-    match distribution {
-        Distribution::Embedded => "k3sup-rs",
-        Distribution::K3s => "K3s",
     }
 }

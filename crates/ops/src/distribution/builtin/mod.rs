@@ -1,8 +1,10 @@
 //! The built-in node as a distribution.
 
+mod restore;
 mod snapshots;
 
 use super::{Descriptor, Distribution};
+use crate::cluster::snapshots::SnapshotFormat;
 
 /// The built-in node.
 pub(super) struct Builtin;
@@ -13,4 +15,12 @@ impl Distribution for Builtin {
     }
 }
 
-static DESCRIPTOR: Descriptor = Descriptor { name: "k3sup-rs", has_kubernetes: false };
+static DESCRIPTOR: Descriptor = Descriptor {
+    name: "k3sup-rs",
+    snapshot_format: SnapshotFormat::Embedded,
+    writes_snapshot_metadata: true,
+    service_timeout_ms: 180_000,
+    data_dir_mode: 0o700,
+    store_hash_is_best_effort: false,
+    has_kubernetes: false,
+};

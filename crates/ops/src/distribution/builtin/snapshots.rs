@@ -3,6 +3,11 @@
 use super::Builtin;
 use crate::cluster::snapshots::schedule::Schedule;
 use crate::distribution::snapshots::Snapshots;
+use crate::protocol::{Change, CommandSpec};
+use crate::run::Place;
+
+/// The time that saving a snapshot may take, in milliseconds.
+const SAVE_TIMEOUT_MS: u64 = 900_000;
 
 impl Snapshots for Builtin {
     fn check_schedule(&self, schedule: &str) -> Result<(), String> {
@@ -11,5 +16,25 @@ impl Snapshots for Builtin {
 
     fn check_s3_endpoint(&self, _endpoint: &str) -> Result<(), String> {
         Ok(())
+    }
+
+    fn snapshot_metadata_dir(&self, place: &Place, _root: &str) -> String {
+        format!("{}/server/db/.metadata", place.layout.data_dir)
+    }
+
+    fn save_snapshot_request(&self, place: &Place, base: &str) -> Vec<Change> {
+        let (layout, server) = (&place.layout, format!("https://{}", place.supervisor));
+        let command = [&layout.binary, "etcd-snapshot", "save", "--name", base];
+        let target = ["--data-dir", &layout.data_dir, "--etcd-server", &server];
+        let argv = command.into_iter().chain(target).map(str::to_owned).collect();
+        vec![Change::Run(CommandSpec {
+            argv,
+            timeout_ms: SAVE_TIMEOUT_MS,
+            ..CommandSpec::default()
+        })]
+    }
+
+    fn forget_snapshot_request(&self, _place: &Place, _name: &str) -> Option<Change> {
+        None
     }
 }

@@ -4,6 +4,8 @@ use super::K3s;
 use crate::cluster::snapshots::endpoint::host_and_port;
 use crate::cluster::snapshots::schedule::k3s_takes;
 use crate::distribution::snapshots::Snapshots;
+use crate::protocol::Change;
+use crate::run::Place;
 
 impl Snapshots for K3s {
     fn check_schedule(&self, schedule: &str) -> Result<(), String> {
@@ -12,5 +14,19 @@ impl Snapshots for K3s {
 
     fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), String> {
         host_and_port(endpoint).map(drop)
+    }
+
+    fn snapshot_metadata_dir(&self, _place: &Place, root: &str) -> String {
+        // K3s reads the metadata next to its snapshots, and has a format of its own for it.
+        format!("{root}/var/lib/k3sup-rs/snapshots")
+    }
+
+    fn save_snapshot_request(&self, place: &Place, base: &str) -> Vec<Change> {
+        let save = |node| Change::SaveK3sSnapshot { node, base: base.to_owned() };
+        place.k3s.clone().map(save).into_iter().collect()
+    }
+
+    fn forget_snapshot_request(&self, place: &Place, name: &str) -> Option<Change> {
+        place.k3s.clone().map(|node| Change::DeleteK3sSnapshot { node, name: name.to_owned() })
     }
 }

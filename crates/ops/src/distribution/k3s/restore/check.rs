@@ -1,26 +1,36 @@
 //! What must hold on each K3s server before any of them is stopped. Everything is taken from the installed settings.
 
-use super::super::hosts::{Server, Servers};
-use super::super::{Verb, check::refused};
 use crate::cluster::k3s::installed::Installed;
 use crate::cluster::restore::Seen;
 use crate::cluster::view::Datastore;
 use crate::error::Failure;
 use crate::protocol::{Observed, Read};
+use crate::restore::check::refused;
+use crate::restore::job::RestoreJob;
+use crate::restore::server::RestoreServer;
+use crate::restore::servers::RestoreServers;
 use crate::run::address::said;
 use crate::template::Engine;
 use crate::yaml;
 
+impl RestoreServer {
+    /// Returns whether the server runs an etcd member.
+    pub(super) fn runs_etcd(&self) -> bool {
+        let is_disabled = self.installed().is_some_and(|installed| installed.is_on("disable-etcd"));
+        !is_disabled && self.place.k3s.as_ref().is_none_or(|node| node.duties.store)
+    }
+}
+
 /// Checks all servers, and reports every problem at once.
-pub(in super::super) async fn servers(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+pub(super) async fn servers(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     seen: &[Seen],
 ) -> Result<(), Failure> {
-    supported(verb, servers, seen)?;
+    supported(job, servers, seen)?;
     let mut problems = Vec::new();
     for server in &mut servers.reached {
-        let node_ip = verb
+        let node_ip = job
             .inventory
             .host(&server.name)
             .and_then(|host| said(&Engine::new(), &host.vars, "node_ip"));
@@ -33,8 +43,8 @@ pub(in super::super) async fn servers(
 }
 
 /// Checks that `server` can be the one that is reset. A recovery (`needs_service`) does not install K3s.
-pub(in super::super) fn first_server(server: &Server, needs_service: bool) -> Result<(), Failure> {
-    if !server.keeps_store() {
+pub(super) fn first_server(server: &RestoreServer, needs_service: bool) -> Result<(), Failure> {
+    if !server.runs_etcd() {
         return Err(refused(format!("{} runs no etcd member, so it cannot be reset", server.name))
             .hint("name another server with --to"));
     }
@@ -49,7 +59,7 @@ pub(in super::super) fn first_server(server: &Server, needs_service: bool) -> Re
 }
 
 /// Returns the warning for a server that is left out.
-pub(in super::super) fn left_out(server: &str) -> String {
+pub(super) fn left_out(server: &str) -> String {
     format!(
         "{server} is left out and not fenced, and K3s does not notice by itself that its data is of the \
          past: should it come back, keep K3s from starting there and run `k3sup-rs up`; two of three \
@@ -58,7 +68,11 @@ pub(in super::super) fn left_out(server: &str) -> String {
 }
 
 /// A restore needs embedded etcd, and systemd for the fence.
-fn supported(verb: &Verb<'_>, servers: &Servers<'_>, seen: &[Seen]) -> Result<(), Failure> {
+fn supported(
+    job: &RestoreJob<'_>,
+    servers: &RestoreServers<'_>,
+    seen: &[Seen],
+) -> Result<(), Failure> {
     if let Some(server) =
         servers.reached.iter().find(|server| server.facts.service_manager == "openrc")
     {
@@ -70,8 +84,8 @@ fn supported(verb: &Verb<'_>, servers: &Servers<'_>, seen: &[Seen]) -> Result<()
             .setting("datastore-endpoint")
             .is_some_and(|endpoint| !endpoint.starts_with("sqlite"))
     };
-    let mut hosts = verb.inventory.servers();
-    if servers.reached.iter().filter_map(Server::installed).any(endpoint)
+    let mut hosts = job.inventory.servers();
+    if servers.reached.iter().filter_map(RestoreServer::installed).any(endpoint)
         || hosts.any(|host| said(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
     {
         return Err(refused(
@@ -88,7 +102,7 @@ fn supported(verb: &Verb<'_>, servers: &Servers<'_>, seen: &[Seen]) -> Result<()
 }
 
 /// Returns the settings with which the service could not start, or would not use the restored data.
-fn settings_problems(server: &Server, inventory_address: Option<&str>) -> Vec<String> {
+fn settings_problems(server: &RestoreServer, inventory_address: Option<&str>) -> Vec<String> {
     let mut problems = Vec::new();
     let installed = server.installed();
     let data_dir = &server.place.layout.data_dir;
@@ -124,7 +138,7 @@ fn settings_problems(server: &Server, inventory_address: Option<&str>) -> Vec<St
 }
 
 /// Returns the files that the service needs and could not use.
-async fn file_problems(server: &mut Server) -> Result<Vec<String>, Failure> {
+async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failure> {
     let Some(installed) = server.installed().cloned() else { return Ok(Vec::new()) };
     let mut problems = Vec::new();
     if !installed.is_own && server.k3s_version().await.is_none() {
@@ -158,7 +172,7 @@ async fn file_problems(server: &mut Server) -> Result<Vec<String>, Failure> {
 }
 
 /// Returns the directories that the restore could not write to or rename.
-async fn directory_problems(server: &mut Server) -> Result<Vec<String>, Failure> {
+async fn directory_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failure> {
     let mut problems = Vec::new();
     let layout = server.place.layout.clone();
     for path in [layout.config_dir, layout.unit_dir] {

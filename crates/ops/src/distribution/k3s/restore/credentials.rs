@@ -6,11 +6,11 @@
 
 use bytes::Bytes;
 
-use super::super::hosts::{Server, put};
 use crate::cluster::k3s::installed::{Installed, without_flags};
 use crate::error::Failure;
 use crate::pki::Token;
 use crate::protocol::{Change, FileContent, Observed, Read};
+use crate::restore::server::{RestoreServer, put};
 use crate::secret::Secret;
 
 /// The entries of the `server` directory that belong to the store's contents.
@@ -34,17 +34,17 @@ done
 sync -f .; rm -rf "$backup.part"; mv "$backup" "$backup.part"; rm -rf "$backup.part""#;
 
 /// Returns the directory, below the data directory, with a server's credentials from before the restore `stamp`.
-pub(in super::super) fn backup_directory(stamp: &str) -> String {
+pub(super) fn backup_directory(stamp: &str) -> String {
     format!("server/credentials-old-{stamp}")
 }
 
-impl Server {
+impl RestoreServer {
     async fn has_backup(&mut self, stamp: &str) -> Result<bool, Failure> {
         self.exists(self.data(&backup_directory(stamp))).await
     }
 
     /// Returns the second name that the binary has until the restore `stamp` ends.
-    pub(in super::super) fn binary_backup(&self, stamp: &str) -> String {
+    pub(super) fn binary_backup(&self, stamp: &str) -> String {
         format!("{}.old-{stamp}", self.place.layout.binary)
     }
 
@@ -119,10 +119,7 @@ impl Server {
     }
 
     /// Whether the token or the CA differs from the one before the restore `stamp`, or may differ.
-    pub(in super::super) async fn has_new_credentials(
-        &mut self,
-        stamp: &str,
-    ) -> Result<bool, Failure> {
+    pub(super) async fn has_new_credentials(&mut self, stamp: &str) -> Result<bool, Failure> {
         let before =
             self.token_in(self.data(&format!("{}/token", backup_directory(stamp)))).await?;
         Ok(before.is_none() || before != self.token_in(self.data("server/token")).await?)
@@ -132,7 +129,7 @@ impl Server {
     ///
     /// A server that `joins` another one gets that URL first: with `cluster-init` and no data it would create a
     /// second cluster if its host rebooted. Any other server is only changed if its token is wrong.
-    pub(in super::super) async fn configure_start(
+    pub(super) async fn configure_start(
         &mut self,
         password: &Secret,
         joins: Option<&str>,

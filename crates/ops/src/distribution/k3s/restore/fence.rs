@@ -3,23 +3,20 @@
 
 use bytes::Bytes;
 
-use super::super::hosts::Server;
-use super::COMMAND_MS;
+use super::shell::COMMAND_MS;
 use crate::cluster::fence::{FENCE, Fence, Stage};
 use crate::error::Failure;
 use crate::protocol::{Change, CommandSpec, FileContent};
+use crate::restore::server::RestoreServer;
 
-impl Server {
+impl RestoreServer {
     /// The drop-in that keeps K3s from starting.
     fn drop_in(&self) -> String {
         format!("{}.d/k3sup-fence.conf", self.place.layout.unit_file)
     }
 
     /// Closes the fence: in steps of which the last one says that it is closed.
-    pub(in super::super) async fn close(&mut self, fence: &Fence) -> Result<(), Failure> {
-        if self.place.k3s.is_none() {
-            return self.fence(fence, FENCE).await;
-        }
+    pub(super) async fn close(&mut self, fence: &Fence) -> Result<(), Failure> {
         self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
         let drop_in = self.drop_in();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
@@ -53,11 +50,9 @@ impl Server {
     }
 
     /// Opens the fence, likewise.
-    pub(in super::super) async fn open(&mut self, fence: &Fence) -> Result<(), Failure> {
-        if self.place.k3s.is_some() {
-            self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
-            self.remove_drop_in().await?;
-        }
+    pub(super) async fn open(&mut self, fence: &Fence) -> Result<(), Failure> {
+        self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
+        self.remove_drop_in().await?;
         self.fence(fence, FENCE).await
     }
 

@@ -1,44 +1,275 @@
-//! The parts of a restore that are specific to K3s.
+//! Restores a K3s cluster with `k3s server --cluster-reset`.
 
-pub(super) mod check;
+mod check;
 mod credentials;
 mod fence;
+mod join;
 mod nodes;
 mod reset;
-pub(super) mod versions;
+mod shell;
+mod versions;
 
-use super::hosts::Server;
-use crate::cluster::k3s::installed::Installed;
+use async_trait::async_trait;
+
+use super::K3s;
+use crate::cluster::fence::{Fence, Operation, aside};
+use crate::cluster::restore::{Intent, Seen, cluster_of_k3s};
+use crate::cluster::snapshots::{SnapshotFormat, SnapshotView};
+use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use crate::error::Failure;
-use crate::protocol::{CommandSpec, Observed, Read};
+use crate::pki::Token;
+use crate::playbook_run::PlaybookOutcome;
+use crate::protocol::{Change, Read};
+use crate::restore::execution::Execution;
+use crate::restore::job::RestoreJob;
+use crate::restore::server::RestoreServer;
+use crate::restore::servers::RestoreServers;
+use crate::run::Place;
+use crate::secret::Secret;
+use crate::template::{Engine, Vars};
+use credentials::backup_directory;
+use versions::version_variables;
 
-pub(super) use credentials::backup_directory;
-
-/// How long a short command on a server may take.
-const COMMAND_MS: u64 = 60_000;
-
-/// How long a copy of a store may take.
-const COPY_MS: u64 = 30 * 60 * 1000;
-
-impl Server {
-    /// Returns the K3s server that is installed on the host, by whomever.
-    pub(super) fn installed(&self) -> Option<&Installed> {
-        self.facts.k3s.iter().find(|installed| installed.is_server)
+#[async_trait(?Send)]
+impl RestoreChecks for K3s {
+    async fn check_servers(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        first: &str,
+        is_recovery: bool,
+    ) -> Result<(), Failure> {
+        check::servers(job, servers, seen).await?;
+        check::first_server(servers.get(first)?, is_recovery)
     }
 
-    /// Lists a directory below the data directory. One that does not exist is empty.
-    async fn names(&mut self, below: &str) -> Result<Vec<String>, Failure> {
-        match self.read(vec![Read::Directory { path: self.data(below) }]).await?.pop() {
-            Some(Observed::Names(Some(names))) => Ok(names),
-            _ => Ok(Vec::new()),
+    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), String> {
+        let name = &snapshot.name;
+        match snapshot.format {
+            SnapshotFormat::Embedded => Err(format!(
+                "snapshot {name} is of k3sup-rs's own store, and this cluster is K3s's"
+            )),
+            SnapshotFormat::Etcd if snapshot.unhashed => Err(format!(
+                "snapshot {name} cannot be used: it has no hash at its end, and K3s refuses such a copy; \
+                 use one that `etcd-snapshot save` made"
+            )),
+            SnapshotFormat::Etcd => Ok(()),
         }
     }
 
-    /// Runs a shell script in the `server` directory of the data directory. It stops at the first error.
-    async fn script(&mut self, script: &str, arguments: &[&str]) -> Result<(), Failure> {
-        let words = ["sh", "-ec", script, "sh"].into_iter().chain(arguments.iter().copied());
-        let argv = words.map(str::to_owned).collect();
-        let cwd = Some(self.data("server"));
-        self.command(CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() }).await
+    async fn check_snapshot_version(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        snapshot: &SnapshotView,
+    ) -> Result<(), Failure> {
+        match &snapshot.k3s {
+            Some(version) => versions::check_versions(job, servers, seen, version).await,
+            None => Ok(()),
+        }
     }
+
+    async fn check_rollback(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+    ) -> Result<(), Failure> {
+        versions::check_way_back(job, servers, seen).await
+    }
+
+    fn left_out_note(&self, name: &str) -> String {
+        check::left_out(name)
+    }
+}
+
+#[async_trait(?Send)]
+impl RestoreState for K3s {
+    fn apply_inventory(&self, place: &mut Place, vars: &Vars) {
+        if let Some(node) = &mut place.k3s {
+            node.has_kubelet = has_kubelet(vars);
+        }
+    }
+
+    fn runs_store(&self, server: &RestoreServer) -> bool {
+        server.runs_etcd()
+    }
+
+    fn adopted_node_name(&self, server: &RestoreServer) -> Option<String> {
+        server.place.k3s.as_ref().map(|node| node.name.clone())
+    }
+
+    fn identify_cluster(&self, server: &RestoreServer, seen: &mut Seen) {
+        if let Some(disk) = &mut seen.disk {
+            disk.cluster_id =
+                cluster_of_k3s(&server.name, disk, seen.fence.as_ref(), server.restored.as_ref());
+        }
+    }
+
+    async fn record_old_cluster(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        intent: &Intent,
+        seen: &[Seen],
+        fence: &mut Fence,
+    ) {
+        fence.past = old_members(servers, intent, seen);
+        if seen.iter().any(|host| host.disk.is_some()) {
+            fence.k3s = servers.k3s_version().await;
+        }
+    }
+
+    fn restored_cluster_id(&self, intent: &Intent, _server: &RestoreServer) -> String {
+        // K3s has no ID that identifies it, so the ID of the restore stands in for it.
+        intent.id.clone()
+    }
+
+    fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure> {
+        Ok(Read::K3sStoreHash { data_dir: server.place.layout.data_dir.clone(), revision })
+    }
+
+    fn credentials_backup(&self, stamp: &str) -> Option<String> {
+        Some(backup_directory(stamp))
+    }
+
+    fn bootstrap_keys<'a>(&self, snapshot: &'a SnapshotView) -> &'a [String] {
+        &snapshot.bootstrap_keys
+    }
+
+    fn current_token(
+        &self,
+        on_servers: Option<Token>,
+        known: Option<Token>,
+        _is_in_inventory: bool,
+    ) -> Option<Token> {
+        on_servers.or(known)
+    }
+
+    fn playbook_token(&self, token: &Token) -> Secret {
+        // Without a CA hash, because the snapshot may have another CA.
+        token.password.clone()
+    }
+}
+
+#[async_trait(?Send)]
+impl RestoreSteps for K3s {
+    async fn prepare_restore(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        has_snapshot: bool,
+    ) -> Result<(), Failure> {
+        if execution.intent.operation == Operation::Rollback {
+            return Ok(());
+        }
+        let first = &execution.intent.first;
+        let version = if has_snapshot {
+            execution.version_for_empty_server(servers.get(first)?, seen).await?
+        } else {
+            None
+        };
+        let mut context =
+            execution.playbook_context(execution.all_taking_part(), version.map(version_variables));
+        // No task runs: starting the playbook validates the settings and downloads K3s.
+        context.options.skip_tags = vec!["all".to_owned()];
+        context.options.verbosity = 0;
+        execution.play(servers, &context, Execution::install_playbook().validation_only()).await?;
+        if has_snapshot {
+            execution.stage_snapshot(servers.get(first)?).await?;
+        }
+        Ok(())
+    }
+
+    async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
+        server.close(fence).await
+    }
+
+    async fn reset_store(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        name: &str,
+    ) -> Result<(), Failure> {
+        execution.reset_k3s(servers, seen, name).await
+    }
+
+    async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
+        server.forget_stamps().await?;
+        server.move_store(&aside(fence.stamp())).await
+    }
+
+    async fn bring_back(
+        &self,
+        execution: &Execution<'_>,
+        server: &mut RestoreServer,
+        seen: &[Seen],
+    ) -> Result<(), Failure> {
+        execution.bring_back_k3s(server, seen).await
+    }
+
+    async fn open_fence(
+        &self,
+        execution: &Execution<'_>,
+        server: &mut RestoreServer,
+        first_url: Option<&str>,
+    ) -> Result<(), Failure> {
+        let intent = execution.intent;
+        let is_rollback = intent.operation == Operation::Rollback;
+        // A rollback has nothing to undo in the configuration unless the reset was completed.
+        if !is_rollback || intent.cluster.is_some() {
+            let joins = first_url.filter(|_| !is_rollback && server.name != intent.first);
+            server.configure_start(&execution.token.password, joins).await?;
+        }
+        server.open(&execution.opened_fence()).await
+    }
+
+    async fn join_nodes(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+    ) -> Result<PlaybookOutcome, Failure> {
+        execution.join_k3s(servers).await
+    }
+
+    fn cleanup(&self, execution: &Execution<'_>, server: &RestoreServer) -> Vec<Change> {
+        execution.remove_temporary_files(server)
+    }
+
+    async fn forget_stale_node(
+        &self,
+        server: &mut RestoreServer,
+        name: &str,
+    ) -> Result<(), Failure> {
+        server.forget_k3s_node(name).await
+    }
+}
+
+/// Whether a K3s server is a node itself.
+fn has_kubelet(vars: &Vars) -> bool {
+    let without =
+        serde_json::json!("{{ (config | default({}))['disable-agent'] | default(false) }}");
+    let said = Engine::new().evaluate(&without, vars);
+    said.is_ok_and(|said| said.value != true)
+}
+
+/// Returns the names of the members before the restore: those on disk when it starts, or the recorded
+/// ones when a finished restore is rolled back.
+fn old_members(servers: &RestoreServers<'_>, intent: &Intent, seen: &[Seen]) -> Vec<String> {
+    let restored = servers.reached.iter().filter_map(|server| server.restored.as_ref());
+    let noted = restored.filter(|fence| fence.restore_id == intent.id);
+    let noted: Vec<&Fence> = noted.collect();
+    let disks = seen.iter().filter_map(|host| host.disk.as_ref());
+    let names = disks.map(|disk| disk.member_name.clone()).filter(|name| !name.is_empty());
+    let mut past: Vec<String> = if noted.is_empty() {
+        names.collect()
+    } else {
+        noted.into_iter().flat_map(|fence| fence.past.clone()).collect()
+    };
+    past.sort();
+    past.dedup();
+    past
 }

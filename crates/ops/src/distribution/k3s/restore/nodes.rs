@@ -1,11 +1,11 @@
 //! Node records that a restored K3s cluster must not keep.
 
-use super::super::hosts::Server;
-use super::COMMAND_MS;
+use super::shell::COMMAND_MS;
 use crate::error::Failure;
 use crate::protocol::CommandSpec;
+use crate::restore::server::RestoreServer;
 
-impl Server {
+impl RestoreServer {
     /// Runs `kubectl` against this host's API server as K3s's administrator.
     async fn kubectl(&mut self, arguments: &[&str]) -> Result<(), Failure> {
         let Some(node) = &self.place.k3s else { return Ok(()) };
@@ -16,7 +16,7 @@ impl Server {
     }
 
     /// Deletes a node that no longer exists, its password and its pods.
-    pub(in super::super) async fn forget_k3s_node(&mut self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn forget_k3s_node(&mut self, name: &str) -> Result<(), Failure> {
         self.kubectl(&["delete", "node", "--ignore-not-found", "--", name]).await?;
         self.forget_passwords(&[name.to_owned()]).await?;
         // The pod garbage collector does the same after a minute. Until then the pods are listed as running.
@@ -28,10 +28,7 @@ impl Server {
 
     /// Deletes the passwords of these nodes. A host may have been reinstalled since the snapshot, and each node sets
     /// its password again when it next registers.
-    pub(in super::super) async fn forget_passwords(
-        &mut self,
-        names: &[String],
-    ) -> Result<(), Failure> {
+    pub(super) async fn forget_passwords(&mut self, names: &[String]) -> Result<(), Failure> {
         let secrets: Vec<String> =
             names.iter().map(|name| format!("{name}.node-password.k3s")).collect();
         let mut arguments =

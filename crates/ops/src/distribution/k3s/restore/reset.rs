@@ -4,17 +4,18 @@
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::super::drive::{Drive, RESET_MS};
-use super::super::hosts::{Server, Servers, put};
-use super::COMMAND_MS;
-use super::versions::named;
-use crate::cli::target::now_unix_s;
+use super::shell::COMMAND_MS;
+use super::versions::{named, version_variables};
 use crate::cluster::fence::{K3S_MARK, K3sMark, Operation, aside};
 use crate::cluster::k3s::diagnose::{diagnose, telling_lines};
 use crate::cluster::k3s::reset::{ResetCommand, ResetToken};
 use crate::cluster::restore::Seen;
 use crate::error::{ExitCode, Failure};
+use crate::journal::now_unix_s;
 use crate::protocol::{Change, CommandSpec, Done, FileContent, Observed, Output, Read};
+use crate::restore::execution::{Execution, RESET_MS};
+use crate::restore::server::{RestoreServer, put};
+use crate::restore::servers::RestoreServers;
 use crate::run::Named;
 
 /// What all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
@@ -30,13 +31,13 @@ const LOG_LINES: usize = 8;
 const COPY: &str =
     r#"rm -rf "$2.part"; cp -a "$1" "$2.part"; sync -f "$2.part"; mv "$2.part" "$2""#;
 
-impl Drive<'_> {
+impl Execution<'_> {
     /// Returns the path of the copy of the snapshot that K3s restores.
-    fn staged_snapshot(&self, server: &Server) -> String {
+    fn staged_snapshot(&self, server: &RestoreServer) -> String {
         server.data(&format!("server/db/restored-{}.db", self.fence.stamp()))
     }
 
-    fn reset_token_file(&self, server: &Server) -> String {
+    fn reset_token_file(&self, server: &RestoreServer) -> String {
         server.data(&format!("server/restore-token-{}", self.fence.stamp()))
     }
 
@@ -45,9 +46,9 @@ impl Drive<'_> {
     /// The copy is not compressed, because K3s of 2026 cannot open a zip archive by its absolute path and older
     /// versions cannot open one at all. Its revision is the restore's start time in microseconds, which is above every
     /// revision that a client has seen, even if the cluster is down or was restored from this snapshot before.
-    pub(in super::super) async fn stage_snapshot(
+    pub(super) async fn stage_snapshot(
         &self,
-        server: &mut Server,
+        server: &mut RestoreServer,
     ) -> Result<String, Failure> {
         let to = self.staged_snapshot(server);
         if !server.exists(to.clone()).await? {
@@ -61,20 +62,20 @@ impl Drive<'_> {
     }
 
     /// Returns the changes that remove the files which only an unfinished restore needs.
-    pub(in super::super) fn remove_temporary_files(&self, server: &Server) -> Vec<Change> {
+    pub(super) fn remove_temporary_files(&self, server: &RestoreServer) -> Vec<Change> {
         let binary = server.binary_backup(self.fence.stamp());
         let paths = [self.staged_snapshot(server), self.reset_token_file(server), binary];
         paths.map(|path| Change::Remove { path }).to_vec()
     }
 
     /// Returns the K3s version to install on the first server if neither the inventory nor its data names one.
-    pub(in super::super) async fn version_for_empty_server(
+    pub(super) async fn version_for_empty_server(
         &self,
-        server: &mut Server,
+        server: &mut RestoreServer,
         seen: &[Seen],
     ) -> Result<Option<String>, Failure> {
         let has_data = seen.iter().any(|host| host.name == server.name && host.disk.is_some());
-        if has_data && self.fence.k3s.is_some() || named(self.verb, &server.name)? != Named::Nothing
+        if has_data && self.fence.k3s.is_some() || named(self.job, &server.name)? != Named::Nothing
         {
             return Ok(None);
         }
@@ -87,9 +88,9 @@ impl Drive<'_> {
 
     /// Makes a K3s server the only member of a store with the snapshot's data or its own. All servers are fenced and
     /// stopped. Every part can be repeated; the mark that is written last says that the reset is done.
-    pub(in super::super) async fn reset_k3s(
+    pub(super) async fn reset_k3s(
         &self,
-        servers: &mut Servers<'_>,
+        servers: &mut RestoreServers<'_>,
         seen: &[Seen],
         name: &str,
     ) -> Result<(), Failure> {
@@ -99,7 +100,7 @@ impl Drive<'_> {
         let restores = self.intent.operation != Operation::Recover;
         if restores {
             let version = self.version_for_empty_server(servers.get(name)?, seen).await?;
-            self.prepare(servers, name, version).await?;
+            self.install(servers, name, version.map(version_variables)).await?;
         }
         let server = servers.get(name)?;
         self.save_store(server, seen, restores).await?;
@@ -120,14 +121,14 @@ impl Drive<'_> {
     }
 
     /// Whether the store on `server` is the one from before the restore.
-    fn has_old_store(&self, server: &Server, seen: &[Seen]) -> bool {
+    fn has_old_store(&self, server: &RestoreServer, seen: &[Seen]) -> bool {
         let disk =
             seen.iter().find(|host| host.name == server.name).and_then(|host| host.disk.as_ref());
         disk.is_some_and(|disk| self.fence.past.contains(&disk.member_name))
     }
 
     /// Moves a store that this restore made, perhaps only in part, out of the way.
-    async fn discard_store(&self, server: &mut Server) -> Result<(), Failure> {
+    async fn discard_store(&self, server: &mut RestoreServer) -> Result<(), Failure> {
         // A restore creates an empty directory for K3s, which need not be kept.
         if server.names("server/db/etcd").await?.is_empty() {
             let path = server.data("server/db/etcd");
@@ -140,7 +141,7 @@ impl Drive<'_> {
     /// Saves the store that the reset replaces (`restores`) or changes in place.
     async fn save_store(
         &self,
-        server: &mut Server,
+        server: &mut RestoreServer,
         seen: &[Seen],
         restores: bool,
     ) -> Result<(), Failure> {
@@ -165,7 +166,7 @@ impl Drive<'_> {
     }
 
     /// Runs the reset with the settings of the service. Its output goes to a log on the host, as it may be long.
-    async fn run_reset(&self, server: &mut Server, restores: bool) -> Result<(), Failure> {
+    async fn run_reset(&self, server: &mut RestoreServer, restores: bool) -> Result<(), Failure> {
         let snapshot = if restores { Some(self.stage_snapshot(server).await?) } else { None };
         let token_file = self.reset_token_file(server);
         let token =
@@ -212,9 +213,9 @@ impl Drive<'_> {
     }
 
     /// Returns a K3s server to its state before the restore, wherever the restore stopped. Every part can be repeated.
-    pub(in super::super) async fn bring_back_k3s(
+    pub(super) async fn bring_back_k3s(
         &self,
-        server: &mut Server,
+        server: &mut RestoreServer,
         seen: &[Seen],
     ) -> Result<(), Failure> {
         server.wait_for_earlier_reset().await?;
@@ -239,7 +240,7 @@ impl Drive<'_> {
     }
 }
 
-impl Server {
+impl RestoreServer {
     /// Waits for a reset that an interrupted run may have left running.
     async fn wait_for_earlier_reset(&mut self) -> Result<(), Failure> {
         if self.read(vec![Read::Idle { timeout_ms: RESET_MS }]).await?.pop()
@@ -252,7 +253,7 @@ impl Server {
     }
 
     /// Forgets what tells K3s that it joined already (`joined-…`, K3s before 2022) or was just reset.
-    pub(in super::super) async fn forget_stamps(&mut self) -> Result<(), Failure> {
+    pub(super) async fn forget_stamps(&mut self) -> Result<(), Failure> {
         let names = self.names("server/db").await?;
         let stamps =
             names.iter().filter(|name| name.starts_with("joined-") || *name == "reset-flag");

@@ -1,20 +1,21 @@
 //! Which K3s version may take over the snapshot's data, or the old data in a rollback.
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
-use super::super::Verb;
-use super::super::hosts::{Server, Servers};
-use super::COMMAND_MS;
+use super::shell::COMMAND_MS;
 use crate::cluster::restore::Seen;
 use crate::cluster::rolling::skew::{Version, takeover_refusal};
 use crate::error::{ExitCode, Failure};
 use crate::protocol::{CommandSpec, Observed, Read};
+use crate::restore::job::RestoreJob;
+use crate::restore::server::RestoreServer;
+use crate::restore::servers::RestoreServers;
 use crate::run::{Named, k3s_named};
 use crate::template::Engine;
 
 /// The K3s that the inventory names for the server called `name`.
-pub(super) fn named(verb: &Verb<'_>, name: &str) -> Result<Named, Failure> {
-    let host = verb.inventory.host(name);
+pub(super) fn named(job: &RestoreJob<'_>, name: &str) -> Result<Named, Failure> {
+    let host = job.inventory.host(name);
     let look = |name: &str| {
         let Some(host) = host else { return Ok(Json::Null) };
         let template = Json::from(format!("{{{{ {name} | default(none) }}}}"));
@@ -24,15 +25,22 @@ pub(super) fn named(verb: &Verb<'_>, name: &str) -> Result<Named, Failure> {
     k3s_named(look, std::env::consts::ARCH)
 }
 
+/// Returns the extra variables that make a playbook install this K3s `version`.
+pub(super) fn version_variables(version: String) -> String {
+    let vars = json!({ "k3s_version": Json::String(version), "k3s_channel": null });
+    // The version comes from a snapshot, and extra variables are templates.
+    crate::template::with_templates_disabled(vars).to_string()
+}
+
 /// The servers' K3s must not be older than `snapshot`, the one that the snapshot is of.
-pub(in super::super) async fn check_versions(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+pub(super) async fn check_versions(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     seen: &[Seen],
     snapshot: &str,
 ) -> Result<(), Failure> {
     for server in &mut servers.reached {
-        let version = match named(verb, &server.name)? {
+        let version = match named(job, &server.name)? {
             Named::Release(version) | Named::File(Some(version)) => Some(version),
             Named::File(None) => None,
             // A fresh one gets the snapshot's.
@@ -57,9 +65,9 @@ pub(in super::super) async fn check_versions(
 }
 
 /// The K3s that the servers have after a rollback must not be older than the one that wrote the old data.
-pub(in super::super) async fn check_way_back(
-    verb: &Verb<'_>,
-    servers: &mut Servers<'_>,
+pub(super) async fn check_way_back(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
     seen: &[Seen],
 ) -> Result<(), Failure> {
     for server in &mut servers.reached {
@@ -70,7 +78,7 @@ pub(in super::super) async fn check_way_back(
         else {
             continue;
         };
-        let (now, hint) = match named(verb, &server.name)? {
+        let (now, hint) = match named(job, &server.name)? {
             Named::Release(version) | Named::File(Some(version)) => {
                 (Some(version), format!("name the earlier version: `-e k3s_version={before}`"))
             }
@@ -93,9 +101,9 @@ pub(in super::super) async fn check_way_back(
     Ok(())
 }
 
-impl Servers<'_> {
+impl RestoreServers<'_> {
     /// The newest K3s that a server has.
-    pub(in super::super) async fn k3s_version(&mut self) -> Option<String> {
+    pub(super) async fn k3s_version(&mut self) -> Option<String> {
         let mut versions = Vec::new();
         for server in &mut self.reached {
             versions.extend(server.k3s_version().await);
@@ -104,7 +112,7 @@ impl Servers<'_> {
     }
 }
 
-impl Server {
+impl RestoreServer {
     /// The K3s that is there.
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
         let argv = vec![self.place.layout.binary.clone(), "--version".to_owned()];

@@ -1,0 +1,235 @@
+//! Restores a cluster of built-in nodes, which read the fence file themselves.
+
+use async_trait::async_trait;
+
+use super::Builtin;
+use crate::cluster::fence::{FENCE, Fence, Operation, aside};
+use crate::cluster::restore::{Intent, Seen};
+use crate::cluster::snapshots::SnapshotView;
+use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
+use crate::error::{ExitCode, Failure};
+use crate::pki::Token;
+use crate::playbook_run::PlaybookOutcome;
+use crate::protocol::{Change, CommandSpec, Read};
+use crate::restore::execution::{Execution, RESET_MS};
+use crate::restore::job::RestoreJob;
+use crate::restore::server::RestoreServer;
+use crate::restore::servers::RestoreServers;
+use crate::run::Place;
+use crate::secret::Secret;
+use crate::template::Vars;
+
+#[async_trait(?Send)]
+impl RestoreChecks for Builtin {
+    async fn check_servers(
+        &self,
+        _job: &RestoreJob<'_>,
+        _servers: &mut RestoreServers<'_>,
+        _seen: &[Seen],
+        _first: &str,
+        _is_recovery: bool,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn check_snapshot_format(&self, _snapshot: &SnapshotView) -> Result<(), String> {
+        // The built-in store also imports etcd's snapshots.
+        Ok(())
+    }
+
+    async fn check_snapshot_version(
+        &self,
+        _job: &RestoreJob<'_>,
+        _servers: &mut RestoreServers<'_>,
+        _seen: &[Seen],
+        _snapshot: &SnapshotView,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn check_rollback(
+        &self,
+        _job: &RestoreJob<'_>,
+        _servers: &mut RestoreServers<'_>,
+        _seen: &[Seen],
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn left_out_note(&self, name: &str) -> String {
+        format!(
+            "{name} is left out: should it come back with old data, it is told so by any restored \
+             server and fences itself"
+        )
+    }
+}
+
+#[async_trait(?Send)]
+impl RestoreState for Builtin {
+    fn apply_inventory(&self, _place: &mut Place, _vars: &Vars) {}
+
+    fn runs_store(&self, _server: &RestoreServer) -> bool {
+        true
+    }
+
+    fn adopted_node_name(&self, _server: &RestoreServer) -> Option<String> {
+        None
+    }
+
+    fn identify_cluster(&self, _server: &RestoreServer, _seen: &mut Seen) {}
+
+    async fn record_old_cluster(
+        &self,
+        _servers: &mut RestoreServers<'_>,
+        _intent: &Intent,
+        _seen: &[Seen],
+        _fence: &mut Fence,
+    ) {
+    }
+
+    fn restored_cluster_id(&self, _intent: &Intent, server: &RestoreServer) -> String {
+        server.view.as_ref().map(|view| view.cluster_id.clone()).unwrap_or_default()
+    }
+
+    fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure> {
+        let endpoint = server.view.as_ref().and_then(|view| {
+            let member = view.members.iter().find(|member| member.id == view.member_id)?;
+            member.client_urls.first().cloned()
+        });
+        let endpoint = endpoint.ok_or_else(|| {
+            let message =
+                format!("{}: it does not say where its member serves clients", server.name);
+            Failure::new(ExitCode::HostFailed, message)
+        })?;
+        Ok(Read::StoreHash { data_dir: server.place.layout.data_dir.clone(), endpoint, revision })
+    }
+
+    fn credentials_backup(&self, _stamp: &str) -> Option<String> {
+        None
+    }
+
+    fn bootstrap_keys<'a>(&self, _snapshot: &'a SnapshotView) -> &'a [String] {
+        &[]
+    }
+
+    fn current_token(
+        &self,
+        on_servers: Option<Token>,
+        known: Option<Token>,
+        is_in_inventory: bool,
+    ) -> Option<Token> {
+        // The node keeps its token in the store, and the file may be older.
+        on_servers.filter(|_| is_in_inventory).or(known)
+    }
+
+    fn playbook_token(&self, token: &Token) -> Secret {
+        token.text()
+    }
+}
+
+#[async_trait(?Send)]
+impl RestoreSteps for Builtin {
+    async fn prepare_restore(
+        &self,
+        _execution: &Execution<'_>,
+        _servers: &mut RestoreServers<'_>,
+        _seen: &[Seen],
+        _has_snapshot: bool,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
+        server.fence(fence, FENCE).await
+    }
+
+    async fn reset_store(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+        _seen: &[Seen],
+        name: &str,
+    ) -> Result<(), Failure> {
+        // A server that recovers from its own data is installed already.
+        if execution.intent.operation != Operation::Recover {
+            execution.install(servers, name, None).await?;
+        }
+        let server = servers.get(name)?;
+        server.command(reset_command(execution, server)).await
+    }
+
+    async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
+        server.move_store(&aside(fence.stamp())).await
+    }
+
+    async fn bring_back(
+        &self,
+        execution: &Execution<'_>,
+        server: &mut RestoreServer,
+        seen: &[Seen],
+    ) -> Result<(), Failure> {
+        let host = seen.iter().find(|host| host.name == server.name);
+        if host.is_some_and(|host| host.disk.is_some()) {
+            let now = crate::journal::now_unix_s();
+            server.move_store(&format!("etcd-undone-{}-{now}", execution.fence.stamp())).await?;
+        }
+        if host.is_some_and(|host| host.aside) {
+            let from = server.data(&format!("server/db/{}", aside(execution.fence.stamp())));
+            let to = server.data("server/db/etcd");
+            server.change(vec![Change::Move { from, to }]).await?;
+        }
+        Ok(())
+    }
+
+    async fn open_fence(
+        &self,
+        execution: &Execution<'_>,
+        server: &mut RestoreServer,
+        _first_url: Option<&str>,
+    ) -> Result<(), Failure> {
+        server.fence(&execution.opened_fence(), FENCE).await
+    }
+
+    async fn join_nodes(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+    ) -> Result<PlaybookOutcome, Failure> {
+        execution.bring_up(servers, execution.all_taking_part(), None).await
+    }
+
+    fn cleanup(&self, _execution: &Execution<'_>, _server: &RestoreServer) -> Vec<Change> {
+        Vec::new()
+    }
+
+    async fn forget_stale_node(
+        &self,
+        server: &mut RestoreServer,
+        name: &str,
+    ) -> Result<(), Failure> {
+        let forget = Change::ForgetNode {
+            data_dir: server.place.layout.data_dir.clone(),
+            supervisor: server.place.supervisor.clone(),
+            name: name.to_owned(),
+        };
+        server.change(vec![forget]).await.map(drop)
+    }
+}
+
+/// Returns the command that makes `server` the only member of a new cluster.
+fn reset_command(execution: &Execution<'_>, server: &RestoreServer) -> CommandSpec {
+    let layout = &server.place.layout;
+    let mut argv = vec![layout.binary.clone(), "server".to_owned()];
+    let mut add = |flag: &str, value: &str| argv.extend([flag.to_owned(), value.to_owned()]);
+    add("--config", &layout.config_file);
+    // Whoever was to join another server before is the first now.
+    add("--server", "");
+    if execution.intent.operation != Operation::Recover {
+        add("--token-file", &layout.token_file);
+    }
+    if !execution.fence.path.is_empty() {
+        add("--cluster-reset-restore-path", &execution.fence.path);
+    }
+    argv.push("--cluster-reset".to_owned());
+    CommandSpec { argv, timeout_ms: RESET_MS, ..CommandSpec::default() }
+}

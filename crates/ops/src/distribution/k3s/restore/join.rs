@@ -1,0 +1,64 @@
+//! Starts the nodes of a restored K3s cluster, whose credentials may differ from those they know.
+
+use serde_json::json;
+
+use crate::cluster::fence::Operation;
+use crate::error::Failure;
+use crate::playbook_run::PlaybookOutcome;
+use crate::restore::execution::Execution;
+use crate::restore::server::RestoreServer;
+use crate::restore::servers::RestoreServers;
+use crate::run::address::said;
+use crate::template::Engine;
+
+impl Execution<'_> {
+    /// Brings up all nodes, and restarts the agents or gives them the new token.
+    pub(super) async fn join_k3s(
+        &self,
+        servers: &mut RestoreServers<'_>,
+    ) -> Result<PlaybookOutcome, Failure> {
+        let restores = self.intent.operation == Operation::Restore;
+        if restores {
+            self.forget_node_passwords(servers).await?;
+        }
+        // Unless the reset was completed, the agents have never seen other data than the old.
+        if self.intent.operation == Operation::Rollback && self.intent.cluster.is_none() {
+            return self.bring_up(servers, self.all_taking_part(), None).await;
+        }
+        let first = servers.get(&self.intent.first)?;
+        let is_new = restores && first.has_new_credentials(self.fence.stamp()).await?;
+        let agents =
+            if is_new && !self.has_unknown_agent_token(first) { "new-token" } else { "restart" };
+        let variables = json!({ "k3s_after_restore": agents }).to_string();
+        self.bring_up(servers, self.all_taking_part(), Some(variables)).await
+    }
+
+    /// Whether agents have a token of their own that the inventory lacks. They must never get the servers' token.
+    fn has_unknown_agent_token(&self, server: &RestoreServer) -> bool {
+        let installed = server.installed();
+        let is_set = installed.is_some_and(|k3s| {
+            k3s.setting("agent-token").or(k3s.setting("agent-token-file")).is_some()
+        });
+        let host = self.job.inventory.host(&server.name);
+        is_set && host.is_none_or(|host| said(&Engine::new(), &host.vars, "agent_token").is_none())
+    }
+
+    /// Deletes the node passwords that the snapshot has for the hosts of the inventory.
+    async fn forget_node_passwords(&self, servers: &mut RestoreServers<'_>) -> Result<(), Failure> {
+        let nodes = servers.reached.iter().filter_map(|server| server.place.k3s.as_ref());
+        let mut names: Vec<String> = nodes.map(|node| node.name.clone()).collect();
+        names.extend(self.job.inventory.agents().map(|host| host.name.clone()));
+        let has_api =
+            |server: &RestoreServer| server.place.k3s.as_ref().is_some_and(|node| node.duties.api);
+        let first = servers.get(&self.intent.first)?;
+        if has_api(first) {
+            return first.forget_passwords(&names).await;
+        }
+        // The first server only runs etcd, so there is no API until the other servers have joined.
+        self.bring_up(servers, Some(self.intent.servers.join(",")), None).await?;
+        match servers.taking_part(self.intent).find(|server| has_api(server)) {
+            Some(server) => server.forget_passwords(&names).await,
+            None => Ok(()),
+        }
+    }
+}

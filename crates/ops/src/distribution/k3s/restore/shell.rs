@@ -1,0 +1,29 @@
+//! Runs the short commands of a restore on a K3s server.
+
+use crate::error::Failure;
+use crate::protocol::{CommandSpec, Observed, Read};
+use crate::restore::server::RestoreServer;
+
+/// How long a short command on a server may take.
+pub(super) const COMMAND_MS: u64 = 60_000;
+
+/// How long a copy of a store may take.
+const COPY_MS: u64 = 30 * 60 * 1000;
+
+impl RestoreServer {
+    /// Lists a directory below the data directory. One that does not exist is empty.
+    pub(super) async fn names(&mut self, below: &str) -> Result<Vec<String>, Failure> {
+        match self.read(vec![Read::Directory { path: self.data(below) }]).await?.pop() {
+            Some(Observed::Names(Some(names))) => Ok(names),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Runs a shell script in the `server` directory of the data directory. It stops at the first error.
+    pub(super) async fn script(&mut self, script: &str, arguments: &[&str]) -> Result<(), Failure> {
+        let words = ["sh", "-ec", script, "sh"].into_iter().chain(arguments.iter().copied());
+        let argv = words.map(str::to_owned).collect();
+        let cwd = Some(self.data("server"));
+        self.command(CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() }).await
+    }
+}

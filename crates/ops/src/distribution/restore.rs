@@ -1,0 +1,165 @@
+//! The parts of a restore that differ between distributions.
+
+use async_trait::async_trait;
+
+use crate::cluster::fence::Fence;
+use crate::cluster::restore::{Intent, Seen};
+use crate::cluster::snapshots::SnapshotView;
+use crate::error::Failure;
+use crate::pki::Token;
+use crate::playbook_run::PlaybookOutcome;
+use crate::protocol::{Change, Read};
+use crate::restore::execution::Execution;
+use crate::restore::job::RestoreJob;
+use crate::restore::server::RestoreServer;
+use crate::restore::servers::RestoreServers;
+use crate::run::Place;
+use crate::secret::Secret;
+use crate::template::Vars;
+
+/// Decides whether a restore may start. Nothing has been changed when a check fails.
+#[async_trait(?Send)]
+pub(crate) trait RestoreChecks {
+    /// Checks the servers, of which `first` is reset, from its own data if `is_recovery`.
+    async fn check_servers(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        first: &str,
+        is_recovery: bool,
+    ) -> Result<(), Failure>;
+
+    /// Checks that the servers can read the format of `snapshot`.
+    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), String>;
+
+    /// Checks that the servers' version can take over the data of `snapshot`.
+    async fn check_snapshot_version(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        snapshot: &SnapshotView,
+    ) -> Result<(), Failure>;
+
+    /// Checks that the servers' version can take over the data from before the restore.
+    async fn check_rollback(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+    ) -> Result<(), Failure>;
+
+    /// Explains what happens if the server `name`, which is left out, comes back.
+    fn left_out_note(&self, name: &str) -> String;
+}
+
+/// Interprets the state of servers and snapshots during a restore.
+#[async_trait(?Send)]
+pub(crate) trait RestoreState {
+    /// Completes `place` from the host's variables, because the node may not be installed yet.
+    fn apply_inventory(&self, place: &mut Place, vars: &Vars);
+
+    /// Returns whether `server` runs a member of the store.
+    fn runs_store(&self, server: &RestoreServer) -> bool;
+
+    /// Returns the name of the server's node, if that can differ from its name in the inventory.
+    fn adopted_node_name(&self, server: &RestoreServer) -> Option<String>;
+
+    /// Fills in which cluster the data on disk belongs to, if the disk does not record it.
+    fn identify_cluster(&self, server: &RestoreServer, seen: &mut Seen);
+
+    /// Records in a new `fence` what later steps need to know about the cluster that is replaced.
+    async fn record_old_cluster(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        intent: &Intent,
+        seen: &[Seen],
+        fence: &mut Fence,
+    );
+
+    /// Returns the ID by which the restored cluster is recognised later.
+    fn restored_cluster_id(&self, intent: &Intent, server: &RestoreServer) -> String;
+
+    /// Returns the request for the hash of the server's store at `revision`; 0 is the current one.
+    fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure>;
+
+    /// Returns the directory, below the data directory, where the restore `stamp` saves credentials.
+    fn credentials_backup(&self, stamp: &str) -> Option<String>;
+
+    /// Returns the short hashes of the tokens that decrypt the bootstrap data in `snapshot`.
+    fn bootstrap_keys<'a>(&self, snapshot: &'a SnapshotView) -> &'a [String];
+
+    /// Chooses the cluster's current token from the one in the servers' files and the one that is
+    /// `known` on the control node, which is the inventory's if `is_in_inventory`.
+    fn current_token(
+        &self,
+        on_servers: Option<Token>,
+        known: Option<Token>,
+        is_in_inventory: bool,
+    ) -> Option<Token>;
+
+    /// Returns `token` in the form that the playbooks of a restore pass to the nodes.
+    fn playbook_token(&self, token: &Token) -> Secret;
+}
+
+/// Executes the steps of a restore. Every step can be repeated after an interruption.
+#[async_trait(?Send)]
+pub(crate) trait RestoreSteps {
+    /// Does the work that can fail and needs no stopped server, before the first fence closes.
+    async fn prepare_restore(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        has_snapshot: bool,
+    ) -> Result<(), Failure>;
+
+    /// Keeps the node on `server` from starting.
+    async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure>;
+
+    /// Makes the server `name` the only member of a new cluster.
+    async fn reset_store(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        name: &str,
+    ) -> Result<(), Failure>;
+
+    /// Moves the server's store aside, so that it joins the restored cluster empty.
+    async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure>;
+
+    /// Returns `server` to its state before the restore.
+    async fn bring_back(
+        &self,
+        execution: &Execution<'_>,
+        server: &mut RestoreServer,
+        seen: &[Seen],
+    ) -> Result<(), Failure>;
+
+    /// Lets the node on `server` start again. Servers join the restored cluster at `first_url`.
+    async fn open_fence(
+        &self,
+        execution: &Execution<'_>,
+        server: &mut RestoreServer,
+        first_url: Option<&str>,
+    ) -> Result<(), Failure>;
+
+    /// Starts or joins every node that is not up.
+    async fn join_nodes(
+        &self,
+        execution: &Execution<'_>,
+        servers: &mut RestoreServers<'_>,
+    ) -> Result<PlaybookOutcome, Failure>;
+
+    /// Returns the changes that remove the files which only an unfinished restore needs.
+    fn cleanup(&self, execution: &Execution<'_>, server: &RestoreServer) -> Vec<Change>;
+
+    /// Deletes, through `server`, the record of the node `name`, which only the snapshot knew.
+    async fn forget_stale_node(
+        &self,
+        server: &mut RestoreServer,
+        name: &str,
+    ) -> Result<(), Failure>;
+}

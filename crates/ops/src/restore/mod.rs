@@ -1,0 +1,162 @@
+//! Restores a whole cluster from a snapshot, or recovers it after it has lost its quorum.
+//!
+//! Everything that can be checked is checked while the cluster still runs. Then every server is
+//! fenced and stopped, one is reset, and the others join it. The state of a restore is stored on the
+//! servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback).
+
+pub(crate) mod check;
+pub(crate) mod execution;
+mod finalize;
+pub(crate) mod job;
+mod join;
+mod request;
+mod safety_snapshot;
+pub(crate) mod server;
+pub(crate) mod servers;
+mod source;
+mod token;
+
+pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
+
+use crate::cluster::fence::{Fence, Operation};
+use crate::cluster::restore::{Intent, Seen, undo, unfinished};
+use crate::context::Context;
+use crate::error::{ExitCode, Failure};
+use crate::journal::now_unix_s;
+use job::RestoreJob;
+use servers::RestoreServers;
+
+/// Replaces the cluster's state by a snapshot. Continues an unfinished restore of the same snapshot.
+pub async fn restore(
+    context: &Context,
+    request: &RestoreRequest,
+) -> Result<RestoreOutcome, Failure> {
+    let job = RestoreJob::new("restore", context, &request.leave_out)?;
+    let mut servers = RestoreServers::connect(&job).await?;
+    let seen = servers.look(None).await?;
+    let now = now_unix_s().to_string();
+    if let Some(intent) = unfinished(&seen, &now) {
+        return repeat(&job, servers, intent, &request.snapshot).await;
+    }
+    let (snapshot, first) = source::choose(&job, &mut servers, request).await?;
+    let mut notes = check::before(&job, &mut servers, &seen, &first, Some(&snapshot)).await?;
+    let intent = job.intent(Operation::Restore, first, &seen, &now)?;
+    notes.insert(0, snapshot.describe());
+    let question = format!(
+        "Replace the state of cluster {} by this snapshot? All that was written after it is gone from \
+         the cluster (the old data is kept aside).",
+        job.inventory.cluster_name
+    );
+    job.confirm_and_execute(servers, &seen, &intent, Some(&snapshot), &notes, &question).await
+}
+
+/// Continues an unfinished restore, and rejoins servers that came back with old data. The servers in
+/// `leave_out` are unreachable and do not take part.
+pub async fn resume(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
+    let job = RestoreJob::new("restore", context, leave_out)?;
+    let mut servers = RestoreServers::connect(&job).await?;
+    let seen = servers.look(None).await?;
+    match unfinished(&seen, &now_unix_s().to_string()) {
+        None => Ok(RestoreOutcome::NothingToResume),
+        Some(intent) if intent.operation == Operation::Rollback => {
+            undo_last(&job, servers, &seen).await
+        }
+        Some(intent) => continue_unfinished(&job, servers, intent).await,
+    }
+}
+
+/// Returns the cluster to its state before the last restore. The servers in `leave_out` are
+/// unreachable and do not take part.
+pub async fn rollback(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
+    let job = RestoreJob::new("restore", context, leave_out)?;
+    let mut servers = RestoreServers::connect(&job).await?;
+    let seen = servers.look(None).await?;
+    undo_last(&job, servers, &seen).await
+}
+
+/// Rebuilds a cluster that has lost its quorum from the data of one surviving server.
+pub async fn recover(
+    context: &Context,
+    request: &RecoverRequest,
+) -> Result<RestoreOutcome, Failure> {
+    let job = RestoreJob::new("recover", context, &request.leave_out)?;
+    let mut servers = RestoreServers::connect(&job).await?;
+    let seen = servers.look(None).await?;
+    let now = now_unix_s().to_string();
+    if let Some(intent) = unfinished(&seen, &now) {
+        if intent.operation != Operation::Recover {
+            let message = format!("{} is not over", intent.id);
+            let advice = seen.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
+            return Err(Failure::new(ExitCode::Refused, message).hint(advice.unwrap_or_default()));
+        }
+        return continue_unfinished(&job, servers, intent).await;
+    }
+    let (first, mut notes) =
+        check::furthest(&job, &mut servers, &seen, request.from.as_deref()).await?;
+    notes.extend(check::before(&job, &mut servers, &seen, &first, None).await?);
+    let intent = job.intent(Operation::Recover, first, &seen, &now)?;
+    let question = format!(
+        "Make {} the first server of a new cluster? What only the other servers know is gone (their \
+         data is kept aside).",
+        intent.first
+    );
+    job.confirm_and_execute(servers, &seen, &intent, None, &notes, &question).await
+}
+
+async fn continue_unfinished(
+    job: &RestoreJob<'_>,
+    mut servers: RestoreServers<'_>,
+    intent: Intent,
+) -> Result<RestoreOutcome, Failure> {
+    let intent = job.without_left_out(intent);
+    let seen = servers.look(Some(&intent)).await?;
+    let notes = [format!("going on with {}", intent.id)];
+    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Go on?").await
+}
+
+/// Continues the unfinished `intent` if it restores the snapshot `wanted`, and refuses otherwise.
+async fn repeat(
+    job: &RestoreJob<'_>,
+    mut servers: RestoreServers<'_>,
+    intent: Intent,
+    wanted: &str,
+) -> Result<RestoreOutcome, Failure> {
+    let seen = servers.look(Some(&intent)).await?;
+    let fences = || seen.iter().filter_map(|host| host.fence.as_ref());
+    let same = fences().any(|fence| {
+        fence.restore_id == intent.id
+            && fence.snapshot == wanted
+            && fence.operation == Operation::Restore
+    });
+    if !same {
+        let by = fences().next().map_or_else(|| {
+            "`k3sup-rs restore --resume` takes in the servers that hold data of a replaced cluster".to_owned()
+        }, Fence::advice);
+        let message = format!("{} is not over: a new one cannot begin", intent.id);
+        return Err(Failure::new(ExitCode::Refused, message).hint(by));
+    }
+    let intent = job.without_left_out(intent);
+    let notes = [format!("going on with {}", intent.id)];
+    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Go on?").await
+}
+
+async fn undo_last(
+    job: &RestoreJob<'_>,
+    mut servers: RestoreServers<'_>,
+    seen: &[Seen],
+) -> Result<RestoreOutcome, Failure> {
+    let left = unfinished(seen, "0").filter(|intent| !intent.id.ends_with("-late"));
+    let intent = match left {
+        Some(intent) => intent,
+        None => servers.last_restore().ok_or_else(|| {
+            Failure::new(ExitCode::BadInput, "there is no restore that could be undone")
+        })?,
+    };
+    let seen = servers.look(Some(&intent)).await?;
+    let intent = undo(job.without_left_out(intent), &seen);
+    let seen = servers.look(Some(&intent)).await?;
+    job.distribution.check_rollback(job, &mut servers, &seen).await?;
+    let notes = [format!("undoing {}", intent.id)];
+    let question = "Bring the old data back? What was written since the restore is moved aside.";
+    job.confirm_and_execute(servers, &seen, &intent, None, &notes, question).await
+}

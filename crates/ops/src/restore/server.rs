@@ -1,0 +1,257 @@
+//! One server during a restore: its state, its files and its service.
+
+use bytes::Bytes;
+
+use super::job::RestoreJob;
+use crate::cluster::fence::{FENCE, Fence, RESTORED, aside};
+use crate::cluster::k3s::installed::Installed;
+use crate::cluster::layout::Role;
+use crate::cluster::restore::{Intent, Seen};
+use crate::cluster::view::ClusterView;
+use crate::distribution::Distribution;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Host;
+use crate::pki::Token;
+use crate::protocol::{
+    Change, CommandSpec, Done, Facts, FileContent, Observed, PathFacts, Read, ServiceAction,
+};
+use crate::remote::Session;
+use crate::run::Place;
+use crate::run::reach::Reach;
+use crate::template::Engine;
+
+/// The size limit of the fence, token and configuration files that are read, in bytes.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// One server that can be reached.
+pub(crate) struct RestoreServer {
+    pub(crate) name: String,
+    pub(crate) place: Place,
+    pub(crate) facts: Facts,
+    pub(crate) view: Option<ClusterView>,
+    pub(super) distribution: &'static dyn Distribution,
+    session: Box<dyn Session>,
+    pub(crate) restored: Option<Fence>,
+}
+
+/// Writes a private file.
+pub(crate) fn put(path: String, content: FileContent) -> Change {
+    Change::PutFile {
+        path,
+        content,
+        mode: 0o600,
+        owner: None,
+        group: None,
+        backup: false,
+        validate: Vec::new(),
+    }
+}
+
+impl RestoreServer {
+    /// Connects to `host` and locates its node.
+    pub(super) async fn connect(
+        job: &RestoreJob<'_>,
+        reach: &Reach,
+        host: &Host,
+    ) -> Result<Self, Failure> {
+        let name = host.name.clone();
+        let mut session = crate::server::session(reach, host).await?;
+        let facts = crate::server::facts(session.as_mut()).await;
+        let facts =
+            facts.map_err(|why| Failure::new(ExitCode::Unreachable, format!("{name}: {why}")))?;
+        let (kind, distribution) = (job.inventory.distribution, job.distribution);
+        let mut place = Place::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, kind);
+        distribution.apply_inventory(&mut place, &host.vars);
+        Ok(Self { name, place, facts, view: None, distribution, session, restored: None })
+    }
+
+    /// Returns the directory that stands for `/` on a lab host, and an empty path on any other.
+    pub(super) fn root(&self) -> String {
+        self.facts.lab_root.clone().unwrap_or_default()
+    }
+
+    /// Directory of what is noted of snapshots.
+    pub(crate) fn notes(&self) -> String {
+        self.distribution.snapshot_metadata_dir(&self.place, &self.root())
+    }
+
+    pub(crate) fn data(&self, below: &str) -> String {
+        format!("{}/{below}", self.place.layout.data_dir)
+    }
+
+    /// Returns the K3s server that is installed on the host, by whomever.
+    pub(crate) fn installed(&self) -> Option<&Installed> {
+        self.facts.k3s.iter().find(|installed| installed.is_server)
+    }
+
+    /// Returns what is at `path`, following links.
+    pub(crate) async fn path(&mut self, path: String) -> Result<Option<PathFacts>, Failure> {
+        match self.read(vec![Read::Path { path, follow: true, hash: false }]).await?.pop() {
+            Some(Observed::Path(found)) => Ok(found),
+            _ => Ok(None),
+        }
+    }
+
+    pub(crate) async fn exists(&mut self, path: String) -> Result<bool, Failure> {
+        Ok(self.path(path).await?.is_some())
+    }
+
+    /// Returns the content of a small file.
+    pub(crate) async fn file(&mut self, path: String) -> Result<Option<Bytes>, Failure> {
+        match self.read(vec![Read::File { path, bytes_max: FILE_BYTES_MAX }]).await?.pop() {
+            Some(Observed::File(content)) => Ok(content),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the token in a file, if the file exists and has one.
+    pub(crate) async fn token_in(&mut self, path: String) -> Result<Option<Token>, Failure> {
+        let content = self.file(path).await?;
+        Ok(content.and_then(|content| Token::parse(std::str::from_utf8(&content).ok()?).ok()))
+    }
+
+    /// Reads the facts again, after a playbook has installed or configured the node.
+    pub(crate) async fn refresh_facts(&mut self) -> Result<(), Failure> {
+        if let Some(Observed::Facts(facts)) = self.read(vec![Read::Facts]).await?.pop() {
+            self.facts = *facts;
+        }
+        Ok(())
+    }
+
+    /// Observes the server. With an intent, also finds what that has moved aside.
+    pub(super) async fn look(&mut self, intent: Option<&Intent>) -> Result<Seen, Failure> {
+        let stamp = intent.and_then(|intent| intent.id.split('-').next());
+        let file = |path| Read::File { path, bytes_max: FILE_BYTES_MAX };
+        let mut reads = vec![
+            file(self.data(FENCE)),
+            file(self.data(RESTORED)),
+            self.place.disk_read(),
+            self.place.cluster_read(),
+            Read::Service { name: self.place.layout.service.clone() },
+            Read::Directory { path: self.data("server/db") },
+        ];
+        if let Some(backup) = stamp.and_then(|stamp| self.distribution.credentials_backup(stamp)) {
+            let path = self.data(&backup);
+            reads.push(Read::Path { path, follow: false, hash: false });
+        }
+        let mut seen = Seen { name: self.name.clone(), reachable: true, ..Seen::default() };
+        for (place, observed) in self.read(reads).await?.into_iter().enumerate() {
+            match (place, observed) {
+                // One that cannot be read is a fence all the same.
+                (0, Observed::File(Some(text))) => {
+                    seen.fence = Some(serde_json::from_slice(&text).unwrap_or_default());
+                }
+                (1, Observed::File(text)) => {
+                    self.restored = text.and_then(|text| serde_json::from_slice(&text).ok());
+                }
+                (_, Observed::Disk(disk)) => seen.disk = disk,
+                (_, Observed::Cluster(view)) => {
+                    seen.ready = view.as_ref().is_some_and(|view| view.ready);
+                    self.view = view.map(|view| *view);
+                }
+                (_, Observed::Service(service)) => {
+                    seen.running = service.active || service.starting;
+                }
+                (_, Observed::Names(Some(names))) => {
+                    seen.aside = stamp.is_some_and(|stamp| names.contains(&aside(stamp)));
+                }
+                (_, Observed::Path(Some(_))) => seen.aside = true,
+                _ => {}
+            }
+        }
+        self.distribution.identify_cluster(self, &mut seen);
+        Ok(seen)
+    }
+
+    /// Reads; every answer must be one.
+    pub(crate) async fn read(&mut self, reads: Vec<Read>) -> Result<Vec<Observed>, Failure> {
+        let lost = |error: &dyn std::fmt::Display| {
+            Failure::new(ExitCode::Unreachable, format!("{}: {error}", self.name))
+        };
+        let answers = self.session.read(reads).await.map_err(|error| lost(&error))?;
+        let failed = |error: crate::protocol::HostError| {
+            Failure::new(ExitCode::HostFailed, format!("{}: {error}", self.name))
+        };
+        answers.into_iter().map(|answer| answer.map_err(failed)).collect()
+    }
+
+    /// Makes changes, all of them or up to the first that fails.
+    pub(crate) async fn change(&mut self, changes: Vec<Change>) -> Result<Vec<Done>, Failure> {
+        let lost = |error: &dyn std::fmt::Display| {
+            Failure::new(ExitCode::Unreachable, format!("{}: {error}", self.name))
+        };
+        let answers = self.session.change(changes).await.map_err(|error| lost(&error))?;
+        let failed = |error: crate::protocol::HostError| {
+            let failure = Failure::new(ExitCode::HostFailed, format!("{}: {error}", self.name));
+            error.hint.into_iter().fold(failure, Failure::hint)
+        };
+        answers.into_iter().map(|answer| answer.map_err(failed)).collect()
+    }
+
+    /// Makes the directories that a fence and a snapshot are in, as the node itself does: what agents of
+    /// K3s have there is for others to read, too.
+    pub(crate) fn directories(&self) -> Vec<Change> {
+        let make = |path, mode| Change::MakeDirectory { path, mode, owner: None, group: None };
+        let data = self.distribution.descriptor().data_dir_mode;
+        vec![
+            make(self.place.layout.data_dir.clone(), data),
+            make(self.data("server"), 0o700),
+            make(self.data("server/db"), 0o700),
+        ]
+    }
+
+    /// Writes the fence.
+    pub(crate) async fn fence(&mut self, fence: &Fence, at: &str) -> Result<(), Failure> {
+        let text = serde_json::to_vec_pretty(fence)
+            .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
+        let mut changes = self.directories();
+        changes.push(put(self.data(at), FileContent::Bytes(Bytes::from(text))));
+        self.change(changes).await.map(drop)
+    }
+
+    async fn service(&mut self, action: ServiceAction) -> Result<(), Failure> {
+        let name = self.place.layout.service.clone();
+        let change = Change::Service { name, action, timeout_ms: self.patience_ms() };
+        self.change(vec![change]).await.map(drop)
+    }
+
+    fn patience_ms(&self) -> u64 {
+        self.distribution.descriptor().service_timeout_ms
+    }
+
+    /// Stops the node's service.
+    pub(super) async fn stop(&mut self) -> Result<(), Failure> {
+        self.service(ServiceAction::Stop).await
+    }
+
+    /// Starts the node's service and waits until the node is ready.
+    pub(super) async fn start(&mut self) -> Result<(), Failure> {
+        self.service(ServiceAction::Start).await?;
+        let read = self.place.ready_read(self.patience_ms());
+        match self.read(vec![read]).await?.pop() {
+            Some(crate::protocol::Observed::Ready(Err(why))) => {
+                Err(Failure::new(ExitCode::HostFailed, format!("{}: {why}", self.name)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn command(&mut self, command: CommandSpec) -> Result<(), Failure> {
+        let done = self.change(vec![Change::Run(command)]).await?;
+        let Some(Done::Output(output)) = done.into_iter().next() else { return Ok(()) };
+        if output.status == 0 {
+            return Ok(());
+        }
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        let last: Vec<&str> = text.lines().rev().take(5).collect();
+        let last: Vec<&str> = last.into_iter().rev().collect();
+        Err(Failure::new(ExitCode::HostFailed, format!("{}: {}", self.name, last.join("\n"))))
+    }
+
+    /// Moves the store's directory aside under `name`.
+    pub(crate) async fn move_store(&mut self, name: &str) -> Result<(), Failure> {
+        let from = self.data("server/db/etcd");
+        let to = self.data(&format!("server/db/{name}"));
+        self.change(vec![Change::Move { from, to }]).await.map(drop)
+    }
+}

@@ -1,0 +1,152 @@
+//! `k3sup-rs restore` and `k3sup-rs recover`.
+
+use serde_json::json;
+
+use super::output::{self, Format};
+use super::playbook::RunArgs;
+use super::snapshot::BundleKey;
+use crate::cluster::fence::Operation;
+use crate::error::{ExitCode, Failure};
+use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
+
+/// What to restore, and how.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs restore --snapshot latest              the newest snapshot on any server or in S3
+  k3sup-rs restore --snapshot on-demand-server1-1790000000
+  k3sup-rs restore --snapshot ./snapshot.db       a file of this machine
+  k3sup-rs restore --snapshot backup.age --identity key.txt    a bundle from `snapshot fetch`
+  k3sup-rs restore --snapshot s3://bucket/folder/on-demand-server1-1790000000
+  k3sup-rs restore --snapshot latest --check      the checks and the plan; nothing is touched
+  k3sup-rs restore --resume                       go on with one that did not end
+  k3sup-rs restore --rollback                     bring back what was there before
+
+Everything that can be checked is checked while the cluster still runs. Then every server is fenced and
+stopped, one is restored, and the others join it with empty hands. Old data is moved aside on each
+server (server/db/etcd-old-*) and never removed.")]
+pub struct Args {
+    /// Name of a snapshot on a server or in S3, a snapshot or bundle on this machine, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    #[arg(long, short, value_name = "NAME|FILE|S3-URL|latest", required_unless_present_any = ["resume", "rollback"])]
+    pub snapshot: Option<String>,
+    /// The server that is restored first [default: the one that has the snapshot, or the first one]
+    #[arg(long, value_name = "SERVER")]
+    pub to: Option<String>,
+    /// Go on without this server, which cannot be reached; may be repeated
+    #[arg(long, value_name = "SERVER")]
+    pub leave_out: Vec<String>,
+    /// Go on with a restore that did not end, and take in servers that came back with old data
+    #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to", "identity", "passphrase_file"])]
+    pub resume: bool,
+    /// Bring back what was there before the last restore
+    #[arg(long, conflicts_with_all = ["snapshot", "to", "identity", "passphrase_file"])]
+    pub rollback: bool,
+    /// The key of a bundle
+    #[command(flatten)]
+    pub key: BundleKey,
+    /// How to run
+    #[command(flatten)]
+    pub run: RunArgs,
+}
+
+/// How to recover.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs recover --check    which server would be kept, and what may be lost
+  k3sup-rs recover            ask, then do it
+  k3sup-rs recover --leave-out server2,server3    two of three servers are gone for good
+
+For a cluster that lost its quorum and will not get it back. The server whose log goes furthest becomes
+the first of a new cluster; the others join it. Run it again when it did not end.")]
+pub struct RecoverArgs {
+    /// Go on without this server, which cannot be reached; may be repeated
+    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
+    pub leave_out: Vec<String>,
+    /// Keep this server's data, not that of the one whose log goes furthest
+    #[arg(long, value_name = "SERVER")]
+    pub from: Option<String>,
+    /// How to run
+    #[command(flatten)]
+    pub run: RunArgs,
+}
+
+/// Runs `k3sup-rs restore`.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let context = args.run.context();
+    let outcome = if args.rollback {
+        restore::rollback(&context, &args.leave_out).await?
+    } else if args.resume {
+        restore::resume(&context, &args.leave_out).await?
+    } else {
+        let mut request = RestoreRequest::new(args.snapshot.unwrap_or_default());
+        request.first_server = args.to;
+        request.leave_out = args.leave_out;
+        request.key = args.key.source();
+        restore::restore(&context, &request).await?
+    };
+    show_outcome(outcome, args.run.output)
+}
+
+/// Runs `k3sup-rs recover`.
+pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
+    let mut request = RecoverRequest::default();
+    request.from = args.from;
+    request.leave_out = args.leave_out;
+    show_outcome(restore::recover(&args.run.context(), &request).await?, args.run.output)
+}
+
+/// Prints the progress of a restore.
+pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(), Failure> {
+    match (*event, format) {
+        (RestoreEvent::Plan { intent, steps, notes }, Format::Json) => output::json(&json!({
+            "restore_id": intent.id,
+            "operation": intent.operation,
+            "first": intent.first,
+            "notes": notes,
+            "steps": steps,
+        })),
+        (RestoreEvent::Plan { intent, steps, notes }, Format::Text) => {
+            for note in notes {
+                output::line(note)?;
+            }
+            output::line("\nPlan:")?;
+            for (number, step) in steps.iter().enumerate() {
+                output::line(&format!("{:>4}. {}", number + 1, step.words(intent)))?;
+            }
+            Ok(())
+        }
+        (RestoreEvent::Step { step, .. }, Format::Json) => {
+            output::line(&json!({ "event": "step", "step": step }).to_string())
+        }
+        (RestoreEvent::Step { intent, step }, Format::Text) => {
+            output::line(&format!("* {}", step.words(intent)))
+        }
+        (RestoreEvent::Notice { kind, message }, Format::Json) => {
+            output::line(&json!({ "event": kind, "message": message }).to_string())
+        }
+        (RestoreEvent::Notice { message, .. }, Format::Text) => {
+            output::line(&format!("* {message}"))
+        }
+    }
+}
+
+fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
+    match outcome {
+        RestoreOutcome::NothingToResume => {
+            output::line("no restore is under way, and no server has data of a replaced cluster")
+        }
+        RestoreOutcome::AlreadyDone => output::line("nothing is left to be done"),
+        RestoreOutcome::Planned => {
+            Err(Failure::new(ExitCode::WouldChange, "a run would change something"))
+        }
+        RestoreOutcome::Done { .. } if format == Format::Json => Ok(()),
+        RestoreOutcome::Done { operation: Operation::Rollback, .. } => {
+            output::line("what was there before is back")
+        }
+        RestoreOutcome::Done { backup_directory: None, .. } => output::line("done"),
+        RestoreOutcome::Done { backup_directory: Some(directory), .. } => output::line(&format!(
+            "done; the old data is in {directory} on each server that had data"
+        )),
+    }
+}
