@@ -10,7 +10,8 @@
 //! 4. `node`: [`node`], and [`etcd`], the same store alone, under etcd's own command line.
 //! 5. `hosts`, the effects: [`remote`] reaches a host, [`host`] is what the executor can do there,
 //!    [`run`] gathers, plans and executes. [`lab`]: loopback hosts to try it all on.
-//! 6. Here: [`cli`], one file per command, and [`report`], which turns events into text.
+//! 6. [`ops`]: the cluster operations, for the command line and for other programs.
+//! 7. Here: [`cli`], one file per command, and [`report`], which turns events into text.
 
 pub mod cli;
 pub mod report;

@@ -11,6 +11,7 @@ pub mod clusters;
 pub mod completion;
 pub mod defrag;
 pub mod doctor;
+mod embed;
 pub mod etcd;
 pub mod etcd_snapshot;
 pub mod etcdctl;
@@ -59,6 +60,8 @@ pub mod version;
 use std::path::Path;
 
 use clap::{Parser, Subcommand};
+
+pub use embed::run_if_invoked;
 
 use crate::error::{ExitCode, Failure};
 

@@ -4,6 +4,31 @@
 //! [`Failure`](error::Failure). It never parses arguments, prints, prompts or exits the process:
 //! progress and questions go to the context's [`Observer`]. Whatever differs between K3s and the
 //! built-in node is behind [`distribution`].
+//!
+//! # Example
+//!
+//! Restore the newest snapshot without asking for confirmation:
+//!
+//! ```no_run
+//! use k3sup_rs_ops::restore::{RestoreRequest, restore};
+//! use k3sup_rs_ops::{Context, RunOptions, Silent};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let mut options = RunOptions::new("inventory.yaml");
+//! options.assume_yes = true;
+//! let context = Context::new(options, Silent);
+//! let outcome = restore(&context, &RestoreRequest::new("latest")).await?;
+//! println!("{outcome:?}");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Embedding
+//!
+//! Operations copy the running program to the hosts and start it there as the executor and as the
+//! built-in node, so its `main` must start with a call to `k3sup_rs::cli::run_if_invoked`. The
+//! repository's `examples/` directory has two complete programs. Operations need a Tokio runtime, and
+//! their futures are not `Send`.
 
 pub mod bundle;
 pub mod cluster_state;
