@@ -12,7 +12,6 @@ pub mod defrag;
 pub mod doctor;
 pub mod etcd;
 pub mod etcd_snapshot;
-pub mod etcdctl;
 #[cfg(test)]
 mod examples;
 pub mod exec;
@@ -61,6 +60,7 @@ mod work;
 use std::path::Path;
 
 use clap::{Parser, Subcommand};
+pub use k3sup_rs_etcdctl as etcdctl;
 
 use crate::error::{ExitCode, Failure};
 

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::style::{Paint, Style};
-use crate::cli::output::{render, table_of};
+use k3sup_rs_terminal::table::{render, table_of};
 use crate::cluster::checks::{Check, Finding, Severity};
 
 /// In the place of a host's name, for what is of all of them.

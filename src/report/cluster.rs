@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use comfy_table::Table;
 
-use crate::cli::output::{age, bytes, render, table};
+use k3sup_rs_terminal::table::{render, table};
+use crate::cli::output::{age, bytes};
 use crate::cluster::quorum::{quorum, survives};
 use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::{ClusterView, MemberView, NodeView};

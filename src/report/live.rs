@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::short::named;
 use super::text::clean;
-use crate::cli::output::moving;
+use k3sup_rs_terminal::output::{moving};
 use crate::run::event::Event;
 
 /// How often the line is drawn.

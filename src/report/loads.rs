@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-use crate::cli::output::{age, bytes, render, table};
+use k3sup_rs_terminal::table::{render, table};
+use crate::cli::output::{age, bytes};
 
 /// How much a host has to do; nothing of one that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -9,8 +9,9 @@ pub mod loads;
 pub mod page;
 pub mod short;
 pub mod sink;
-pub mod style;
-pub(crate) mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod text;
+
+pub(crate) use k3sup_rs_terminal::escape as terminal;
+pub use k3sup_rs_terminal::style;

@@ -8,7 +8,7 @@ use super::live::Live;
 use super::short::Short;
 use super::terminal::printable;
 use super::text::{Detail, lines};
-use crate::cli::output::{at_rest, moving};
+use k3sup_rs_terminal::output::{at_rest, moving};
 use crate::run::event::{Event, EventSink, HostRecap};
 
 /// How much of a run is shown.

@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use super::connection::Connection;
 use super::show::Show;
-use crate::cli::output;
+use crate::output;
 use crate::error::Failure;
 use crate::rpc::client::Client;
 use crate::rpc::errors::ApiError;

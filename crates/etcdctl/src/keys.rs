@@ -10,7 +10,7 @@ use super::answers::kind;
 use super::connection::Connection;
 use super::show::Show;
 use super::{hex_number, refused};
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure};
 use crate::rpc::errors::ApiError;
 use crate::rpc::pb::etcdserverpb::range_request::{SortOrder, SortTarget};

@@ -6,7 +6,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::connection::Connection;
 use super::show::Show;
 use super::{hex_number, refused};
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure};
 use crate::rpc::errors::ApiError;
 use crate::rpc::pb::etcdserverpb::{

@@ -19,10 +19,13 @@ mod upkeep;
 mod users;
 
 use clap::Subcommand;
+use k3sup_rs_base::{error, pki, secret};
+use k3sup_rs_node::{etcd, node};
+use k3sup_rs_store::{rpc, store};
+use k3sup_rs_terminal::{output, table};
 
 use self::connection::Connection;
 use self::show::{Shape, Show};
-use super::output;
 use crate::error::{ExitCode, Failure};
 
 const EXAMPLES: &str = "\

@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::connection::Connection;
 use super::hex_number;
 use super::show::{Answer, Show};
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure};
 use crate::rpc::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,

@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use super::connection::Connection;
 use super::keys::{Keys, behind};
 use super::show::Show;
-use crate::cli::output;
+use crate::output;
 use crate::error::Failure;
 use crate::rpc::client::Client;
 use crate::rpc::pb::authpb::Permission;

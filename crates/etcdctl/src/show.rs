@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use serde_json::Value as Json;
 
 use super::go;
-use crate::cli::output;
+use crate::{output, table};
 use crate::error::{ExitCode, Failure};
 use crate::rpc::pb::etcdserverpb::ResponseHeader;
 use crate::rpc::pb::mvccpb::KeyValue;
@@ -72,7 +72,7 @@ impl Show {
             }
             Shape::Table => {
                 let (head, rows) = answer.table().ok_or_else(|| unsupported(self.shape))?;
-                output::boxed(&head, rows)?;
+                table::boxed(&head, rows)?;
             }
         }
         Ok(true)

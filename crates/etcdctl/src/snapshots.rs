@@ -10,7 +10,7 @@ use super::connection::Connection;
 use super::endpoints::size;
 use super::refused;
 use super::show::{Answer, Fields, Show, Table};
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure, chain};
 use crate::etcd::config::Config;
 use crate::etcd::restore::Restore;

@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::go;
 use super::keys;
 use super::show::{Answer, Fields, Show};
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure};
 use crate::rpc::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::rpc::pb::etcdserverpb::request_op::Request;

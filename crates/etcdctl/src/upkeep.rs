@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use super::connection::Connection;
 use super::show::Show;
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure};
 use crate::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::rpc::pb::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest};

@@ -6,7 +6,7 @@ use super::connection::Connection;
 use super::passwords;
 use super::roles;
 use super::show::Show;
-use crate::cli::output;
+use crate::output;
 use crate::error::{ExitCode, Failure};
 use crate::rpc::pb::authpb::UserAddOptions;
 use crate::rpc::pb::etcdserverpb::{

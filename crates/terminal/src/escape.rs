@@ -15,14 +15,14 @@ const STYLES: [&str; 7] = [
 ];
 
 /// Whether `character` controls a terminal or the direction of text. Line feeds and tabs do not count.
-pub(crate) fn is_control(character: char) -> bool {
+pub fn is_control(character: char) -> bool {
     (character.is_control() && !matches!(character, '\n' | '\t'))
         || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Returns `text` with control characters written as `\u001b`, which keeps the meaning of JSON. With
 /// `colour`, the program's own styles stay.
-pub(crate) fn printable(text: &str, colour: bool) -> String {
+pub fn printable(text: &str, colour: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for (at, character) in text.char_indices() {
         let continues = |start: &&str| text.get(at..).is_some_and(|rest| rest.starts_with(start));
@@ -39,7 +39,7 @@ pub(crate) fn printable(text: &str, colour: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::style::{Paint, Style};
+    use crate::style::{Paint, Style};
 
     #[test]
     fn only_the_programs_own_styles_reach_the_terminal() {
