@@ -18,6 +18,7 @@ pub mod exec;
 mod fix;
 mod found;
 mod given;
+mod help;
 pub mod host;
 pub mod inventory;
 mod k3s;
@@ -59,7 +60,7 @@ mod work;
 
 use std::path::Path;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use k3sup_rs_etcdctl as etcdctl;
 
 use crate::error::{ExitCode, Failure};
@@ -195,10 +196,16 @@ pub fn main() -> u8 {
         Ok(arguments) => arguments,
         Err(failure) => return ended(Err(failure)),
     };
-    match Cli::try_parse_from(arguments) {
+    match parse(arguments) {
         Ok(cli) => ended(run(cli.command)),
         Err(error) => usage(&error),
     }
+}
+
+/// Like [`Parser::try_parse_from`], with the commands grouped in the help.
+fn parse(arguments: Vec<std::ffi::OsString>) -> Result<Cli, clap::Error> {
+    let mut matches = help::with_groups(Cli::command()).try_get_matches_from(arguments)?;
+    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
 /// Runs the command line of `k3sup-rs-executor`; gives its exit code.

@@ -1,0 +1,79 @@
+//! Groups the commands under headings in the top-level `--help`.
+//!
+//! clap supports only one heading for all subcommands, so the groups are rendered into the help
+//! template.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// The headings and their commands, in the order of the help.
+const GROUPS: [(&str, &[&str]); 8] = [
+    (
+        "Cluster lifecycle",
+        &[
+            "up", "status", "snapshot", "restore", "recover", "upgrade", "replace", "remove",
+            "reset", "adopt",
+        ],
+    ),
+    ("Diagnostics", &["preflight", "doctor", "verify", "nodes", "report", "runs"]),
+    ("Maintenance", &["restart", "reboot", "os", "defrag"]),
+    ("Credentials", &["kubeconfig", "token", "certificate", "secrets-encrypt"]),
+    ("Inventories and playbooks", &["inventory", "play", "exec", "render", "lab"]),
+    ("Node and store", &["server", "agent", "etcd", "etcdctl", "etcd-snapshot"]),
+    ("k3sup compatibility", &["install", "join", "plan", "ready", "node-token", "get-config"]),
+    ("Other commands", &["completion", "man", "version", HELP]),
+];
+
+/// The command that clap adds only when it parses, and its description.
+const HELP: &str = "help";
+const HELP_ABOUT: &str = "Print this message or the help of the given subcommand(s)";
+
+/// Returns `command` with a help template that lists its subcommands by group.
+pub(super) fn with_groups(command: Command) -> Command {
+    let styles = command.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let names = GROUPS.iter().flat_map(|(_, names)| *names);
+    let width = names.map(|name| name.len()).max().unwrap_or_default();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    // Writing to a string cannot fail.
+    for (heading, names) in GROUPS {
+        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        for name in names {
+            let about = command.find_subcommand(name).and_then(Command::get_about);
+            let about = about.map_or_else(|| HELP_ABOUT.to_owned(), ToString::to_string);
+            let padding = " ".repeat(width - name.len());
+            let _ = writeln!(template, "  {literal}{name}{literal:#}{padding}  {about}");
+        }
+    }
+    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn every_visible_command_is_in_exactly_one_group() {
+        let mut command = Cli::command();
+        command.build();
+        let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible);
+    }
+
+    #[test]
+    fn help_lists_lifecycle_commands_first_and_keeps_options_and_examples() {
+        let help = with_groups(Cli::command()).render_help().to_string();
+        let parts = ["Usage: k3sup-rs", "Cluster lifecycle:\n  up  ", "Options:", "Examples:"];
+        let positions = parts.map(|part| help.find(part).unwrap_or_else(|| panic!("{help}")));
+        assert!(positions.is_sorted(), "{help}");
+    }
+}
