@@ -160,6 +160,10 @@ pub trait EventSink: Send {
     /// Takes one event. Must not block for long.
     fn event(&mut self, event: &Event);
 
+    /// Reports the tags of the task that the preceding [`Event::Task`] announced. They identify a
+    /// task independently of its display name, and are not part of the serialized events.
+    fn task_tags(&mut self, _tags: &[String]) {}
+
     /// Announces that the run was refused or interrupted, so the recap that follows is incomplete.
     fn aborted(&mut self) {}
 

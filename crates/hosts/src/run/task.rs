@@ -43,6 +43,7 @@ impl Run<'_> {
         }
         let name = self.name_of(step, vars, &places);
         self.context.emit(&Event::Task { name: name.clone(), handler });
+        self.context.sinks.lock().report.task_tags(&step.inherited.tags);
         if !self.cluster.has_ca() && self.mentions(step, "cluster") {
             self.refresh_cluster().await;
         }
