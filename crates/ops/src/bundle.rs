@@ -1,0 +1,104 @@
+//! The client bundle: what it takes to reach the cluster's store, fetched from a server.
+
+use std::path::Path;
+
+use crate::cluster::layout::Layout;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::pki::files;
+use crate::protocol::{Observed, Read};
+use crate::remote::Session;
+use crate::run::reach::Reach;
+use crate::{cluster_state, server};
+
+/// Name of each file in the bundle, and where it comes from on a server, under its data directory.
+/// The first that is there counts.
+const FILES: [(&str, &str); 4] = [
+    ("ca.crt", "server/tls/server-ca-bundle.crt"),
+    ("ca.crt", "server/tls/server-ca.crt"),
+    ("client.crt", "server/tls/client-admin.crt"),
+    ("client.key", "server/tls/client-admin.key"),
+];
+
+/// Largest file of the bundle, in bytes.
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Fetches the bundle from a server that answers, with the endpoints of all members.
+pub async fn refresh(inventory: &Inventory, reach: &Reach) -> Result<(), Failure> {
+    let mut server = server::find_active(inventory, reach).await?;
+    let mut endpoints: Vec<String> =
+        server.view.members.iter().flat_map(|member| member.client_urls.clone()).collect();
+    // Loopback is for the servers themselves. A lab's addresses are loopback, too, but not this.
+    endpoints.retain(|url| !url.starts_with("https://127.0.0.1:"));
+    let name = &inventory.cluster_name;
+    fetch(name, server.session.as_mut(), &server.layout, &endpoints).await
+}
+
+/// Fetches the bundle of `cluster` from a server with `layout` and writes it with an `etcdctl.env` that names `endpoints`.
+pub async fn fetch(
+    cluster: &str,
+    session: &mut dyn Session,
+    layout: &Layout,
+    endpoints: &[String],
+) -> Result<(), Failure> {
+    let read = |(_, source): &(&str, &str)| Read::File {
+        path: format!("{}/{source}", layout.data_dir),
+        bytes_max: FILE_BYTES_MAX,
+    };
+    let reads = session.read(FILES.iter().map(read).collect()).await;
+    let answers = reads.map_err(|error| failed(&error.to_string()))?;
+    let dir = cluster_state::private_directory(cluster)?;
+    let mut kept: Vec<&str> = Vec::new();
+    for (index, ((name, _), answer)) in FILES.iter().zip(answers).enumerate() {
+        if kept.contains(name) {
+            continue;
+        }
+        match answer {
+            Ok(Observed::File(Some(content))) => {
+                write(&dir.join(name), &content)?;
+                kept.push(name);
+            }
+            Ok(_) if FILES.iter().skip(index + 1).any(|(other, _)| other == name) => {}
+            Ok(_) => return Err(failed(&format!("the server has no {name}"))),
+            Err(error) => return Err(failed(&error.to_string())),
+        }
+    }
+    write(&dir.join("etcdctl.env"), environment(&dir, endpoints).as_bytes())
+}
+
+fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    files::write_private(path, content).map_err(|error| cluster_state::io_failure(path, &error))
+}
+
+fn failed(reason: &str) -> Failure {
+    Failure::new(ExitCode::Error, format!("cannot fetch the client bundle: {reason}"))
+}
+
+/// What `etcdctl` reads, for `. etcdctl.env`.
+fn environment(dir: &Path, endpoints: &[String]) -> String {
+    let file = |name: &str| shell_words::quote(&dir.join(name).to_string_lossy()).into_owned();
+    format!(
+        "# Written by k3sup-rs. Use it as: . {}\nexport ETCDCTL_API=3\nexport ETCDCTL_ENDPOINTS={}\n\
+         export ETCDCTL_CACERT={}\nexport ETCDCTL_CERT={}\nexport ETCDCTL_KEY={}\n",
+        file("etcdctl.env"),
+        // Servers report these, and a shell runs the file.
+        shell_words::quote(&endpoints.join(",")),
+        file("ca.crt"),
+        file("client.crt"),
+        file("client.key"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_is_no_shell_code() {
+        let endpoint = "https://a:2379$(echo ran)";
+        let script =
+            environment(Path::new("/bundle"), &[endpoint.to_owned()]) + "echo $ETCDCTL_ENDPOINTS";
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), endpoint);
+    }
+}
