@@ -1,5 +1,5 @@
-# What `k3sup-rs verify --quorum-loss` does, while clients of its own write all the time: so many servers are stopped at once that the rest
-# is no quorum, and started again. The names of the tasks `Stop`, `Start` and `Back` mark the failure in what is measured.
+# What `k3sup-rs verify --quorum-loss` does, while clients of its own write all the time: so many servers are stopped at once that
+# the rest is no quorum, and started again. The `verify_*` tags mark the start and the end of each failure for the measurements.
 
 - name: All servers run
   hosts: servers
@@ -23,6 +23,7 @@
   any_errors_fatal: true
   tasks:
     - name: Stop
+      tags: [verify_stop_quorum]
       service:
         name: "{{ layout.service }}"
         state: stopped
@@ -31,6 +32,7 @@
       pause:
         seconds: "{{ verify_seconds }}"
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ layout.service }}"
         state: started
@@ -38,6 +40,7 @@
       ready:
         timeout: 120
     - name: Back
+      tags: [verify_recovered]
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"

@@ -1,6 +1,6 @@
-# What `k3sup-rs verify` does, while clients of its own write all the time: every server is stopped, then killed, one at a time and the
-# leader last, then every load balancer is stopped; each is back before the next one is due. The names of the tasks `Stop`, `Kill`,
-# `Stop the load balancer`, `Start` and `Back` mark the failures in what is measured.
+# What `k3sup-rs verify` does, while clients of its own write all the time: every server is stopped, then killed, one at a time and
+# the leader last, then every load balancer is stopped; each is back before the next one is due. The `verify_*` tags mark the start
+# and the end of each failure for the measurements.
 
 - name: All servers run
   hosts: servers
@@ -40,6 +40,7 @@
         node: "{{ inventory_hostname }}"
         timeout: 120
     - name: Stop
+      tags: [verify_stop]
       service:
         name: "{{ layout.service }}"
         state: stopped
@@ -47,6 +48,7 @@
       pause:
         seconds: "{{ verify_seconds }}"
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ layout.service }}"
         state: started
@@ -54,6 +56,7 @@
       ready:
         timeout: 120
     - name: Back
+      tags: [verify_recovered]
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
@@ -72,6 +75,7 @@
         timeout: 120
     # Only the node's own process: the service manager sees a crash, and starts it again.
     - name: Kill
+      tags: [verify_kill]
       shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root ~ '/run/' ~ layout.service ~ '.pid)' if ansible_facts.lab_root
         else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
         else 'systemctl kill --signal=SIGKILL ' ~ layout.service) }}"
@@ -79,6 +83,7 @@
       pause:
         seconds: "{{ verify_seconds }}"
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ layout.service }}"
         state: started
@@ -86,6 +91,7 @@
       ready:
         timeout: 120
     - name: Back
+      tags: [verify_recovered]
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
@@ -98,6 +104,7 @@
   any_errors_fatal: true
   tasks:
     - name: Stop the load balancer
+      tags: [verify_stop_loadbalancer]
       service:
         name: "{{ loadbalancer | default('haproxy') }}"
         state: stopped
@@ -107,10 +114,12 @@
         seconds: "{{ verify_seconds }}"
       when: groups.loadbalancers | length > 1
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ loadbalancer | default('haproxy') }}"
         state: started
     - name: Back
+      tags: [verify_recovered]
       wait_for:
         host: "{{ loadbalancer_bind | default(node_ip) }}"
         port: "{{ (loadbalancer_ports | default([6443, 2379])) | first }}"

@@ -1,6 +1,6 @@
-# What `k3sup-rs verify --quorum-loss` does with `distribution: k3s`, while clients of its own create objects all the time: so many servers are
-# stopped at once that the rest is no quorum, and started again. The names of the tasks `Stop`, `Start` and `Back` mark the failure in what is
-# measured.
+# What `k3sup-rs verify --quorum-loss` does with `distribution: k3s`, while clients of its own create objects all the time: so many
+# servers are stopped at once that the rest is no quorum, and started again. The `verify_*` tags mark the start and the end of each
+# failure for the measurements.
 
 - name: All servers run
   hosts: servers
@@ -25,6 +25,7 @@
   any_errors_fatal: true
   tasks:
     - name: Stop
+      tags: [verify_stop_quorum]
       service:
         name: "{{ layout.service }}"
         state: stopped
@@ -34,6 +35,7 @@
         seconds: "{{ verify_seconds }}"
     # All together: each blocks until there is a quorum. So does one that ended by itself, as K3s does without one for long.
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ layout.service }}"
         state: started
@@ -42,6 +44,7 @@
       ready:
         timeout: 300
     - name: Back
+      tags: [verify_recovered]
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"

@@ -1,6 +1,6 @@
-# What `k3sup-rs verify` does with `distribution: k3s`, while clients of its own create objects all the time: every server is stopped, then
-# killed, one at a time and the leader last, then every load balancer is stopped; each is back before the next one is due. The names of the
-# tasks `Stop`, `Kill`, `Stop the load balancer`, `Start` and `Back` mark the failures in what is measured.
+# What `k3sup-rs verify` does with `distribution: k3s`, while clients of its own create objects all the time: every server is
+# stopped, then killed, one at a time and the leader last, then every load balancer is stopped; each is back before the next one is
+# due. The `verify_*` tags mark the start and the end of each failure for the measurements.
 
 - name: All servers run
   hosts: servers
@@ -41,6 +41,7 @@
         node: "{{ inventory_hostname }}"
         timeout: 300
     - name: Stop
+      tags: [verify_stop]
       service:
         name: "{{ layout.service }}"
         state: stopped
@@ -48,6 +49,7 @@
       pause:
         seconds: "{{ verify_seconds }}"
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ layout.service }}"
         state: started
@@ -56,6 +58,7 @@
       ready:
         timeout: 300
     - name: Back
+      tags: [verify_recovered]
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
@@ -74,6 +77,7 @@
         timeout: 300
     # Only K3s's own process, as in a crash: pods are in its control group and go on. The service manager starts it again.
     - name: Kill
+      tags: [verify_kill]
       shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root ~ '/run/' ~ layout.service ~ '.pid)' if ansible_facts.lab_root
         else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
         else 'pid=$(systemctl show --property=MainPID --value ' ~ layout.service ~ ') && test \"$pid\" -gt 0 && kill -KILL \"$pid\"') }}"
@@ -81,6 +85,7 @@
       pause:
         seconds: "{{ verify_seconds }}"
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ layout.service }}"
         state: started
@@ -89,6 +94,7 @@
       ready:
         timeout: 300
     - name: Back
+      tags: [verify_recovered]
       member:
         state: caught_up
         node: "{{ inventory_hostname }}"
@@ -101,6 +107,7 @@
   any_errors_fatal: true
   tasks:
     - name: Stop the load balancer
+      tags: [verify_stop_loadbalancer]
       service:
         name: "{{ loadbalancer | default('haproxy') }}"
         state: stopped
@@ -110,10 +117,12 @@
         seconds: "{{ verify_seconds }}"
       when: groups.loadbalancers | length > 1
     - name: Start
+      tags: [verify_start]
       service:
         name: "{{ loadbalancer | default('haproxy') }}"
         state: started
     - name: Back
+      tags: [verify_recovered]
       wait_for:
         host: "{{ loadbalancer_bind | default(node_ip) }}"
         port: "{{ (loadbalancer_ports | default([6443, 2379])) | first }}"
