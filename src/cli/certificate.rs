@@ -1,19 +1,16 @@
 //! `k3sup-rs certificate`: what the certificates of a cluster or of this host's node say, new ones,
 //! and new CAs.
 
-pub(super) mod check;
-mod k3s;
-mod node;
+mod check;
 
-pub use node::Here;
+use std::path::PathBuf;
 
-use super::playbook::{self, Purpose, RunArgs};
-use super::{ask, bundle, clusters, output};
-use crate::cluster::layout::Distribution;
-use crate::error::{ExitCode, Failure};
-use crate::inventory::Inventory;
+use super::output::{self, Format};
+use super::playbook::RunArgs;
+use crate::error::Failure;
 use crate::node::supervisor::rotation::Stage;
-use crate::pki::Token;
+use crate::ops::certificate::{self, CaRotation, RotateCaRequest};
+use crate::ops::local_node::LocalNode;
 
 /// What to do with certificates.
 #[derive(Debug, clap::Subcommand)]
@@ -42,7 +39,7 @@ pub struct Rotate {
     run: RunArgs,
     /// This host's node
     #[command(flatten)]
-    node: node::Here,
+    node: Here,
 }
 
 /// How to roll over.
@@ -75,7 +72,25 @@ pub struct RotateCa {
     stage: Option<Stage>,
     /// This host's node
     #[command(flatten)]
-    node: node::Here,
+    node: Here,
+}
+
+/// This host's node in the place of an inventory's.
+#[derive(Debug, clap::Args)]
+pub struct Here {
+    /// On a host: the node with this data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// On a host: where its node listens [default: 127.0.0.1:6443]
+    #[arg(long, value_name = "ADDRESS")]
+    server: Option<String>,
+}
+
+impl Here {
+    /// Returns the node that the arguments describe.
+    pub(super) fn local(&self) -> LocalNode {
+        LocalNode { data_dir: self.data_dir.clone(), server: self.server.clone() }
+    }
 }
 
 /// Runs a command on certificates.
@@ -88,79 +103,43 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
-    if args.node.is_meant(&args.run.inventory) {
-        return args.node.rotate().await;
+    let node = args.node.local();
+    if !node.is_selected(&args.run.inventory) {
+        return certificate::rotate(&args.run.context()).await;
     }
-    let finished = playbook::run(&args.run, "certificate-rotate.yml", Purpose::Tend).await?;
-    if !args.run.check && finished.inventory.distribution == Distribution::Embedded {
-        bundle::refresh(&finished.inventory, &finished.reach).await?;
-    }
-    playbook::ended(&finished.summary, args.run.check)
+    node.rotate_certificates().await?;
+    output::line("Certificates rotated; no restart is needed")
 }
 
 async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     if let Some(stage) = args.stage {
-        return args.node.roll(stage).await;
+        return output::line(&format!(
+            "signing with {}",
+            args.node.local().rotate_ca(stage).await?
+        ));
     }
-    let inventory = args.run.cluster()?;
-    check_possible(&inventory)?;
-    if inventory.distribution == Distribution::K3s {
-        return k3s::rotate_ca(args, &inventory).await;
+    let request = RotateCaRequest { until: args.until, ca_dir: args.path };
+    match certificate::rotate_ca(&args.run.context(), &request).await? {
+        CaRotation::StoppedAfterTrust => {
+            output::line("Give it to all clients, then run this again without --until.")
+        }
+        CaRotation::StoppedAfterSign => output::line(
+            "Give clients certificates of the new CA (client.crt and client.key there), then run \
+             this again without --until.",
+        ),
+        CaRotation::OldCasDropped => output::line(&format!(
+            "\nThe old CAs are believed no longer. The token's first part is another now: k3sup-rs token show -i {}\n\
+             Connections that clients opened before stay open until they close them, or servers are restarted.",
+            args.run.inventory.display()
+        )),
+        CaRotation::NodesRestarted if args.run.output == Format::Text => {
+            let path = args.run.inventory.to_string_lossy();
+            let path = shell_words::quote(&path);
+            output::line(&format!(
+                "\nAll nodes have the new CAs. What the old ones signed holds until it expires. Next:\n  \
+                 k3sup-rs kubeconfig -i {path}\n  k3sup-rs snapshot save -i {path}    # older ones have the old CAs"
+            ))
+        }
+        CaRotation::NodesRestarted | CaRotation::Checked => Ok(()),
     }
-    if args.path.is_some() {
-        let message = "--path is for `distribution: k3s`: this cluster makes its CAs itself";
-        return Err(Failure::new(ExitCode::BadInput, message));
-    }
-    if args.run.check {
-        let finished =
-            playbook::run(&args.run, "certificate-rotate-ca-trust.yml", Purpose::Tend).await?;
-        return playbook::ended(&finished.summary, true);
-    }
-    let cluster = &inventory.cluster_name;
-    ask::confirm(&format!("Replace the CAs of cluster {cluster}?"), args.run.yes)?;
-    take(&args.run, "certificate-rotate-ca-trust.yml").await?;
-    let ca = clusters::directory(cluster)?.join("ca.crt");
-    let ca = ca.display();
-    output::line(&format!("\nAll nodes believe the old CAs and the new ones. {ca} has both."))?;
-    if args.until == Some(Stage::Trust) {
-        return output::line("Give it to all clients, then run this again without --until.");
-    }
-    let question =
-        format!("Do all clients of {cluster} have the new {ca}? From here on they need it");
-    ask::confirm(&question, args.run.yes)?;
-    take(&args.run, "certificate-rotate-ca-sign.yml").await?;
-    output::line("\nAll servers show certificates of the new CAs.")?;
-    if args.until == Some(Stage::Sign) {
-        let next = "Give clients certificates of the new CA (client.crt and client.key there), then run \
-                    this again without --until.";
-        return output::line(next);
-    }
-    let question = format!(
-        "Do all clients of {cluster} have certificates of the new CA? The old ones end here"
-    );
-    ask::confirm(&question, args.run.yes)?;
-    take(&args.run, "certificate-rotate-ca-drop.yml").await?;
-    output::line(&format!(
-        "\nThe old CAs are believed no longer. The token's first part is another now: k3sup-rs token show -i {}\n\
-         Connections that clients opened before stay open until they close them, or servers are restarted.",
-        args.run.inventory.display()
-    ))
-}
-
-/// One stage on all nodes, and the client bundle as it is then.
-async fn take(args: &RunArgs, playbook: &str) -> Result<(), Failure> {
-    let finished = playbook::run(args, playbook, Purpose::Tend).await?;
-    playbook::ended(&finished.summary, false)?;
-    bundle::refresh(&finished.inventory, &finished.reach).await
-}
-
-fn check_possible(inventory: &Inventory) -> Result<(), Failure> {
-    let Some(token) = &inventory.token else { return Ok(()) };
-    if Token::parse(token.expose()).is_ok_and(|token| token.ca_hash.is_some()) {
-        let message =
-            "the inventory has the token in the full form, whose first part is the CA's hash";
-        return Err(Failure::new(ExitCode::BadInput, message)
-            .hint("give only what stands behind `::server:`; the rest is put before it"));
-    }
-    Ok(())
 }

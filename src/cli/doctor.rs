@@ -1,13 +1,13 @@
 //! `k3sup-rs doctor`: what is wrong with a living cluster, why most likely, and what to do.
 
 use super::output::{self, Format};
-use super::preflight::{json, look, worst};
+use super::preflight::json;
 use super::target::Target;
 use crate::cluster::checks::Severity;
 use crate::error::{ExitCode, Failure};
+use crate::ops::preflight::doctor;
 use crate::report;
 use crate::report::style::Style;
-use crate::run::Purpose;
 
 /// Which cluster, and how to show what was found.
 #[derive(Debug, clap::Args)]
@@ -38,8 +38,9 @@ pub struct Args {
 
 /// Looks, and tells what is wrong.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let limit = args.limit.as_deref();
-    let findings = look(&args.target, limit, Purpose::Doctor).await?;
+    let mut context = args.target.context(args.output);
+    context.options.limit = args.limit;
+    let findings = doctor(&context).await?;
     match args.output {
         Format::Json => json(&findings, false)?,
         Format::Text => {
@@ -50,7 +51,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             output::line(&report::checks::diagnosis(&findings, style))?;
         }
     }
-    if worst(&findings) < Severity::Bad {
+    if findings.iter().all(|finding| finding.severity < Severity::Bad) {
         return Ok(());
     }
     let bad = findings.iter().filter(|finding| finding.severity == Severity::Bad).count();

@@ -6,8 +6,10 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
 use super::output::{self, Format};
-use super::playbook::{self, RunArgs, Typed};
+use super::playbook::RunArgs;
 use crate::error::{ExitCode, Failure};
+use crate::inventory::Need;
+use crate::ops::playbook_run::PlaybookRun;
 use crate::report::answers::{self, Answer};
 use crate::report::style::Style;
 use crate::run::event::{Event, Status};
@@ -109,12 +111,11 @@ fn no_template(text: &str) -> String {
 /// Runs it and shows the answers.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let text = args.playbook()?;
-    let heard: Arc<Mutex<Vec<Answer>>> = Arc::default();
-    let hears = Arc::clone(&heard);
-    let watch = Arc::new(move |event: &Event| hears.lock().extend(answer(event)));
-    let typed = Typed { name: "exec", text, watch };
-    let inventory = playbook::run_typed(&args.run, typed).await?.inventory;
-    let mut heard = std::mem::take(&mut *heard.lock());
+    let context = args.run.context();
+    let events = Arc::new(Mutex::new(Vec::<Event>::new()));
+    let run = PlaybookRun::ad_hoc("exec", text).on(context.read_inventory(Need::Hosts)?);
+    let inventory = run.with_listener(events.clone()).run(&context).await?.inventory;
+    let mut heard: Vec<Answer> = events.lock().iter().filter_map(answer).collect();
     heard.sort_by_key(|answer| inventory.hosts.iter().position(|host| host.name == answer.host));
     match args.run.output {
         Format::Json => output::json(&heard)?,

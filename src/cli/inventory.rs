@@ -5,7 +5,6 @@ use std::path::Path;
 use serde_json::{Map, Value as Json, json};
 
 use super::output::{self, Format};
-use super::playbook;
 use super::vault::VaultArgs;
 use crate::cluster::layout::Role;
 use crate::error::{ExitCode, Failure};
@@ -22,7 +21,7 @@ use crate::yaml::report;
 pub struct InventoryArgs {
     /// Inventory: a file (YAML, INI or JSON), a directory of them, a program, hosts as `ops@web1,web2`, or `-` for
     /// standard input; may be given more than once
-    #[arg(long, short, value_name = "PATH", env = "K3SUP_INVENTORY", default_value = playbook::INVENTORY)]
+    #[arg(long, short, value_name = "PATH", env = "K3SUP_INVENTORY", default_value = inventory_source::DEFAULT_INVENTORY)]
     pub inventory: Vec<String>,
     /// Set variables that win over all others: name=value, a mapping in YAML or JSON, or @file
     #[arg(long, short, value_name = "VARS")]

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::output::{self, Format};
-use super::playbook::{Purpose, RunArgs};
+use super::playbook::RunArgs;
 use crate::error::Failure;
+use crate::ops::playbook_run::Purpose;
 use crate::run::reach::fleet;
 use crate::run::{ListedPlay, Options, list};
 use crate::secret::Secret;
@@ -40,8 +41,9 @@ impl Listing {
             limit: args.limit.clone(),
             ..Options::default()
         };
-        let fleet = fleet(&args.inventory_for(Purpose::Own)?, Secret::default());
-        let plays = list(&args.library(Purpose::Own), name, &fleet, &options)?;
+        let context = args.context();
+        let fleet = fleet(&context.inventory_for(Purpose::Own)?, Secret::default());
+        let plays = list(&context.library(Purpose::Own), name, &fleet, &options)?;
         if args.output == Format::Json {
             return output::json(&plays);
         }

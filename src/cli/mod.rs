@@ -2,13 +2,13 @@
 
 pub mod adopt;
 pub mod agent;
-pub mod ansible_cfg;
 pub mod ask;
 pub mod bundle;
 pub mod certificate;
 #[doc(hidden)]
 pub mod clusters;
 pub mod completion;
+mod default_inventory;
 pub mod defrag;
 pub mod doctor;
 pub mod etcd;
@@ -16,8 +16,6 @@ pub mod etcd_snapshot;
 #[cfg(test)]
 mod examples;
 pub mod exec;
-mod fix;
-mod found;
 mod help;
 pub mod host;
 pub mod inventory;
@@ -25,7 +23,6 @@ mod k3s;
 pub mod k3sup;
 pub mod kubeconfig;
 pub mod lab;
-mod leaving;
 pub mod listing;
 pub mod nodes;
 mod observer;
@@ -62,6 +59,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use k3sup_rs_etcdctl as etcdctl;
 
 use crate::error::{ExitCode, Failure};
+#[doc(hidden)]
+pub use crate::ops::ansible_cfg;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -190,7 +189,7 @@ pub enum Command {
 
 /// Parses the process's arguments, runs the command and gives the exit code.
 pub fn main() -> u8 {
-    let arguments = match found::with_inventory(arguments()) {
+    let arguments = match default_inventory::with_inventory(arguments()) {
         Ok(arguments) => arguments,
         Err(failure) => return ended(Err(failure)),
     };

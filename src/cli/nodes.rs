@@ -1,8 +1,9 @@
 //! `k3sup-rs nodes`: the nodes of a cluster, like `kubectl get nodes`.
 
 use super::output::{self, Format};
-use super::target::{self, Target};
+use super::target::Target;
 use crate::error::Failure;
+use crate::ops::{journal, server};
 use crate::report;
 
 /// Which cluster, and how to show it.
@@ -23,11 +24,11 @@ pub struct Args {
 
 /// Asks the first server that answers and prints the list.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let view = target::cluster_view(&args.target).await?;
+    let view = server::cluster_view(&args.target.context(args.output)).await?;
     match args.output {
         Format::Json => output::json(&view.nodes),
         Format::Text => {
-            output::line(&report::cluster::nodes(&view.nodes, target::now_unix_s(), args.wide))
+            output::line(&report::cluster::nodes(&view.nodes, journal::now_unix_s(), args.wide))
         }
     }
 }

@@ -77,6 +77,10 @@ impl Observer for Terminal {
     fn vault(&self) -> Result<Vault, Failure> {
         self.vault.vault()
     }
+
+    fn notice(&self, message: &str) -> Result<(), Failure> {
+        output::line(message)
+    }
 }
 
 /// The first Ctrl-C or SIGTERM lets the step under way end and starts no other; the second one

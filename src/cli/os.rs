@@ -1,8 +1,8 @@
 //! `k3sup-rs os upgrade`: packages and kernels of all hosts, one at a time, without an outage.
 
-use super::ask;
-use super::playbook::{self, Purpose, RunArgs};
+use super::playbook::{self, RunArgs};
 use crate::error::Failure;
+use crate::ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
 /// What to do with the operating system.
 #[derive(Debug, clap::Subcommand)]
@@ -32,17 +32,6 @@ pub struct Upgrade {
 /// Asks, then upgrades.
 pub async fn run(command: Command) -> Result<(), Failure> {
     let Command::Upgrade(args) = command;
-    let mut inventory = args.run.cluster()?;
-    if !args.run.check {
-        let which = args.run.limit.as_deref().unwrap_or("hosts");
-        let reboot = if args.no_reboot { "" } else { ", with reboots where they are needed" };
-        let name = &inventory.cluster_name;
-        let question = format!("Upgrade all packages of the {which} of cluster {name}{reboot}?");
-        ask::confirm(&question, args.run.yes)?;
-    }
-    inventory.set_extra("reboot_never", args.no_reboot);
-    let finished =
-        playbook::run_on(&args.run, inventory, &mut None, "os-upgrade.yml", Purpose::Tend).await?;
-    playbook::ended(&finished.summary, args.run.check)?;
+    upgrade_os(&args.run.context(), OsUpgradeRequest { no_reboot: args.no_reboot }).await?;
     playbook::next(&args.run, "The nodes are up. To look at them:", "status")
 }

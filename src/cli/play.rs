@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::ansible_cfg::AnsibleConfig;
-use super::playbook::{self, Purpose, RunArgs};
+use super::playbook::RunArgs;
 use crate::error::{ExitCode, Failure};
+use crate::ops::ansible_cfg::AnsibleConfig;
+use crate::ops::inventory_source::DEFAULT_INVENTORY;
+use crate::ops::playbook_run::{PlaybookRun, Purpose};
 
 /// What to run, and how.
 #[derive(Debug, clap::Args)]
@@ -64,7 +66,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     }
     args.run.ansible = ansible;
     if let Some(inventory) = &args.run.ansible.inventory
-        && args.run.inventory == Path::new(playbook::INVENTORY)
+        && args.run.inventory == Path::new(DEFAULT_INVENTORY)
         && !args.run.inventory.exists()
     {
         args.run.inventory.clone_from(inventory);
@@ -72,8 +74,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     if args.listing.is_wanted() {
         return args.listing.show(&args.run, &args.playbook, &name);
     }
-    let finished = playbook::run(&args.run, &name, Purpose::Own).await?;
-    playbook::ended(&finished.summary, args.run.check)
+    PlaybookRun::new(&name, Purpose::Own).run_to_success(&args.run.context()).await.map(drop)
 }
 
 /// The directory of a playbook, and its name there.

@@ -1,8 +1,8 @@
 //! `k3sup-rs reboot`: the hosts that need it, one at a time, without an outage.
 
-use super::ask;
-use super::playbook::{self, Purpose, RunArgs};
+use super::playbook::{self, RunArgs};
 use crate::error::Failure;
+use crate::ops::maintenance::{RebootRequest, reboot};
 
 /// Which hosts, and how.
 #[derive(Debug, clap::Args)]
@@ -25,17 +25,6 @@ pub struct Args {
 
 /// Asks, then reboots.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let mut inventory = args.run.cluster()?;
-    if !args.run.check {
-        let which = args.run.limit.as_deref().unwrap_or("hosts");
-        let need = if args.all { "" } else { " that need it" };
-        let name = &inventory.cluster_name;
-        let question = format!("Reboot the {which} of cluster {name}{need}, one after another?");
-        ask::confirm(&question, args.run.yes)?;
-    }
-    inventory.set_extra("reboot_all", args.all);
-    let finished =
-        playbook::run_on(&args.run, inventory, &mut None, "reboot.yml", Purpose::Tend).await?;
-    playbook::ended(&finished.summary, args.run.check)?;
+    reboot(&args.run.context(), RebootRequest { all: args.all }).await?;
     playbook::next(&args.run, "The nodes are up. To look at them:", "status")
 }

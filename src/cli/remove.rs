@@ -1,8 +1,13 @@
 //! `k3sup-rs remove NODE`: a node leaves the cluster for good, and everything that named it follows.
 
+use super::output::{self, Format};
 use super::playbook::RunArgs;
-use super::{ask, leaving};
 use crate::error::Failure;
+use crate::inventory::Place;
+use crate::ops::membership::remove;
+
+/// The reason to take a removed node out of the inventory.
+pub(super) const REJOIN_WARNING: &str = "As long as it is there, `k3sup-rs up` brings it back.";
 
 /// Which node leaves, and how.
 #[derive(Debug, clap::Args)]
@@ -25,38 +30,25 @@ pub struct Args {
 
 /// Asks, then removes.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let run = &args.run;
-    let mut leaver = leaving::judge(run, &args.node).await?;
-    if !run.check {
-        let left = match (&leaver.leaving.member, leaver.leaving.voters_left) {
-            (None, _) => String::new(),
-            (Some(_), voters) => format!(
-                "; {voters} voters are left, which survive {} failures",
-                leaver.leaving.survives
-            ),
-        };
-        let data =
-            if leaver.reachable { " and ALL ITS DATA" } else { " (its host cannot be reached)" };
-        let question = format!(
-            "Remove {}{data} from cluster {}{left}?",
-            leaver.words(),
-            leaver.inventory.cluster_name
-        );
-        ask::confirm(&question, run.yes)?;
+    let lines = remove(&args.run.context(), &args.node).await?.inventory_lines;
+    if lines.is_empty() {
+        return Ok(());
     }
-    let mut changed = leaver.leave(run, "remove.yml").await?;
-    let rest = leaver.inventory.clone().without(&args.node);
-    changed |= leaver.settle(run, rest).await?;
-    let places = leaver.inventory.places_of(&args.node);
-    if !places.is_empty() {
-        let head =
-            format!("{} is out of the cluster. Take it out of the inventory, too:", args.node);
-        leaving::tell(
-            run,
-            &head,
-            &places,
-            "As long as it is there, `k3sup-rs up` brings it back.",
-        )?;
+    let heading =
+        format!("{} is out of the cluster. Take it out of the inventory, too:", args.node);
+    print_inventory_edit(&args.run, &heading, &lines, REJOIN_WARNING)
+}
+
+/// Prints the lines of the inventory that the user must now change.
+pub(super) fn print_inventory_edit(
+    run: &RunArgs,
+    heading: &str,
+    lines: &[Place],
+    advice: &str,
+) -> Result<(), Failure> {
+    if run.output != Format::Text || run.check {
+        return Ok(());
     }
-    leaving::ended(run, changed)
+    let lines = lines.iter().map(|line| format!("\n  {}:{}: {}", line.file, line.line, line.text));
+    output::line(&format!("\n{heading}{}\n{advice}", lines.collect::<Vec<_>>().concat()))
 }

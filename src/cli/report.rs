@@ -1,25 +1,19 @@
 //! `k3sup-rs report`: one page about a cluster, for a browser or an archive.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use futures::future::join_all;
-
-use super::certificate::check;
-use super::target::{self, Target};
-use super::{clusters, output};
+use super::output::{self, Format};
+use super::target::Target;
 use crate::cluster::layout::Role;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Connection;
+use crate::ops::verify::DRILL_FILE;
+use crate::ops::{certificate, cluster_state, journal, server};
 use crate::pki::files;
 use crate::report::page::{Drill, Page};
-use crate::run::reach::Reach;
 
 /// How many runs are shown.
 const RUNS_MAX: usize = 20;
-
-/// What a drill is kept as, beside the cluster's token.
-pub(super) const DRILL_FILE: &str = "drill.json";
 
 /// Which cluster, and where the page goes.
 #[derive(Debug, clap::Args)]
@@ -39,21 +33,12 @@ pub struct Args {
 
 /// Asks all hosts and writes the page.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let inventory = args.target.read()?;
-    let reach = Reach::new(&inventory, &args.target.asked()?, false, Arc::new(|_, _| {}))
-        .with_binaries(args.target.bin_dir.as_deref());
-    let view = target::view_of_any(&inventory, &reach).await?.view;
-    let (mut certificates, mut silent) = (Vec::new(), Vec::new());
+    let context = args.target.context(Format::Text);
+    let inventory = context.inventory()?;
+    let reach = context.connector(&inventory)?;
+    let view = server::find_active(&inventory, &reach).await?.view;
     let nodes = inventory.hosts.iter().filter(|host| host.role() != Some(Role::LoadBalancer));
-    let asked = nodes.map(async |host| (host, check::of(&inventory, &reach, host).await));
-    for (host, answer) in join_all(asked).await {
-        match answer {
-            Ok(views) => {
-                certificates.extend(views.into_iter().map(|view| (host.name.clone(), view)));
-            }
-            Err(why) => silent.push((host.name.clone(), why)),
-        }
-    }
+    let listing = certificate::list_on(&inventory, &reach, nodes).await;
     let balancers = inventory.load_balancers().map(|host| {
         let address = match host.connection() {
             Connection::Ssh(ssh) => ssh.address.clone(),
@@ -64,24 +49,25 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         (host.name.clone(), address)
     });
     let page = Page {
-        at_unix_s: target::now_unix_s(),
+        at_unix_s: journal::now_unix_s(),
         view,
         balancers: balancers.collect(),
-        certificates,
-        silent,
-        runs: crate::ops::journal::list(Some(&inventory.cluster_name), RUNS_MAX)?,
+        certificates: listing.certificates,
+        silent: listing.unreachable,
+        runs: journal::list(Some(&inventory.cluster_name), RUNS_MAX)?,
         drill: drill(&inventory.cluster_name)?,
         cluster: inventory.cluster_name,
     };
     let Some(path) = args.output else { return output::write_all(page.html().as_bytes()) };
-    std::fs::write(&path, page.html()).map_err(|error| clusters::failed(&path, &error))?;
+    std::fs::write(&path, page.html()).map_err(|error| cluster_state::io_failure(&path, &error))?;
     output::line(&format!("{} is written", path.display()))
 }
 
 /// The last failure drill of a cluster, if there was one.
 fn drill(cluster: &str) -> Result<Option<Drill>, Failure> {
-    let path = clusters::directory(cluster)?.join(DRILL_FILE);
-    let text = files::read_private(&path).map_err(|error| clusters::failed(&path, &error))?;
+    let path = cluster_state::directory(cluster)?.join(DRILL_FILE);
+    let text =
+        files::read_private(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
     let parsed = text.as_deref().map(serde_json::from_str).transpose();
     parsed.map_err(|error| Failure::new(ExitCode::Error, format!("{}: {error}", path.display())))
 }

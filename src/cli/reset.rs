@@ -1,10 +1,8 @@
 //! `k3sup-rs reset`: hosts become as they were before `up`.
 
-use super::ask;
-use super::playbook::{self, Purpose, RunArgs};
-use crate::cluster::layout::Role;
+use super::playbook::{self, RunArgs};
 use crate::error::Failure;
-use crate::inventory::Host;
+use crate::ops::reset::reset;
 
 /// What to take down, and how.
 #[derive(Debug, clap::Args)]
@@ -23,27 +21,7 @@ pub struct Args {
 
 /// Asks, then removes.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let inventory = args.run.cluster()?;
-    if !args.run.check {
-        let which = args.run.limit.as_deref().map_or_else(
-            || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
-            |limit| format!("the hosts of `{limit}`"),
-        );
-        let question = format!(
-            "Stop the nodes of cluster {} on {which} and remove ALL THEIR DATA?",
-            inventory.cluster_name
-        );
-        ask::confirm(&question, args.run.yes)?;
-    }
-    // With all its nodes the cluster is meant to end: nothing is left whose quorum could be lost.
-    let whole = args.run.limit.as_deref().is_none_or(|limit| {
-        let chosen = inventory.select(limit).unwrap_or_default();
-        let is_node = |host: &&Host| matches!(host.role, Some(Role::Server | Role::Agent));
-        inventory.hosts.iter().filter(is_node).all(|node| chosen.contains(&node.name))
-    });
-    let purpose = Purpose::Reset { whole };
-    let finished = playbook::run_on(&args.run, inventory, &mut None, "reset.yml", purpose).await?;
-    playbook::ended(&finished.summary, args.run.check)?;
+    reset(&args.run.context()).await?;
     let now = "The hosts are as they were before. To begin anew:";
     playbook::next(&args.run, now, "up")
 }

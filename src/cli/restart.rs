@@ -1,8 +1,8 @@
 //! `k3sup-rs restart`: every node, one server at a time, without an outage.
 
-use super::ask;
-use super::playbook::{self, Purpose, RunArgs};
+use super::playbook::{self, RunArgs};
 use crate::error::Failure;
+use crate::ops::maintenance::restart;
 
 /// What to restart, and how.
 #[derive(Debug, clap::Args)]
@@ -23,13 +23,6 @@ pub struct Args {
 
 /// Asks, then restarts.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    if !args.run.check {
-        let inventory = args.run.cluster()?;
-        let which = args.run.limit.as_deref().map_or("all nodes", |limit| limit);
-        let question = format!("Restart {which} of cluster {}?", inventory.cluster_name);
-        ask::confirm(&question, args.run.yes)?;
-    }
-    let finished = playbook::run(&args.run, "restart.yml", Purpose::Tend).await?;
-    playbook::ended(&finished.summary, args.run.check)?;
+    restart(&args.run.context()).await?;
     playbook::next(&args.run, "The nodes are up again. To look at them:", "status")
 }

@@ -1,15 +1,14 @@
 //! `k3sup-rs up`: from an inventory to a running cluster, in whatever state the hosts are.
 
+use super::bundle;
 use super::output::{self, Format};
-use super::playbook::{self, Finished, Preflight, Purpose, RunArgs};
-use super::{bundle, clusters, kubeconfig};
-use crate::cluster::layout::{Distribution, Role};
+use super::playbook::RunArgs;
+use crate::cluster::layout::Role;
 use crate::error::Failure;
 use crate::inventory::Inventory;
+use crate::ops::Preflight;
+use crate::ops::up::{ClientCredentials, UpOutcome, up};
 use crate::report::checks;
-
-/// The playbook that brings a cluster up.
-pub(super) const PLAYBOOK: &str = "site.yml";
 
 /// What to bring up, and how.
 #[derive(Debug, clap::Args)]
@@ -42,36 +41,25 @@ pub struct Args {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
-    let finished = playbook::run(&args.run, PLAYBOOK, Purpose::Up).await?;
-    playbook::ended(&finished.summary, args.run.check)?;
-    if args.run.check {
-        return Ok(());
-    }
-    if finished.inventory.distribution == Distribution::K3s {
-        return k3s_is_up(&args, &finished).await;
-    }
-    keep_bundle(&finished).await?;
-    if args.run.output == Format::Text && !args.quiet {
-        let next = bundle::how_to_reach(&args.run.inventory, &finished.inventory.cluster_name)?;
-        output::line(&format!("\n{} {next}", is_up(&finished.inventory)))?;
-    }
-    Ok(())
-}
-
-/// Keeps the administrator's kubeconfig and says how to use it.
-async fn k3s_is_up(args: &Args, finished: &Finished) -> Result<(), Failure> {
-    let path = kubeconfig::keep(&finished.inventory, &finished.reach).await?;
+    let UpOutcome { inventory, credentials } = up(&args.run.context()).await?;
     if args.run.output != Format::Text || args.quiet {
         return Ok(());
     }
-    let inventory = args.run.inventory.to_string_lossy();
-    let inventory = shell_words::quote(&inventory);
-    output::line(&format!(
-        "\n{} To look at it and to use it:\n  k3sup-rs status -i {inventory}\n  kubectl --kubeconfig {} get \
-         nodes\n  k3sup-rs kubeconfig -i {inventory}    # merges it into your own",
-        is_up(&finished.inventory),
-        shell_words::quote(&path.to_string_lossy())
-    ))
+    let next = match credentials {
+        None => return Ok(()),
+        Some(ClientCredentials::EtcdBundle) => {
+            bundle::how_to_reach(&args.run.inventory, &inventory.cluster_name)?
+        }
+        Some(ClientCredentials::Kubeconfig(path)) => {
+            let (file, path) = (args.run.inventory.to_string_lossy(), path.to_string_lossy());
+            let (file, path) = (shell_words::quote(&file), shell_words::quote(&path));
+            format!(
+                "To look at it and to use it:\n  k3sup-rs status -i {file}\n  kubectl --kubeconfig {path} get \
+                 nodes\n  k3sup-rs kubeconfig -i {file}    # merges it into your own"
+            )
+        }
+    };
+    output::line(&format!("\n{} {next}", is_up(&inventory)))
 }
 
 /// What there is now.
@@ -87,14 +75,4 @@ fn is_up(inventory: &Inventory) -> String {
     ];
     let hosts = hosts.into_iter().flatten().collect::<Vec<_>>().join(", ");
     format!("The cluster is up: {hosts}.")
-}
-
-/// Fetches the client bundle when something was changed or it is not there yet.
-pub(super) async fn keep_bundle(finished: &Finished) -> Result<(), Failure> {
-    let inventory = &finished.inventory;
-    let env = clusters::directory(&inventory.cluster_name)?.join("etcdctl.env");
-    if env.exists() && !finished.summary.changed {
-        return Ok(());
-    }
-    bundle::refresh(inventory, &finished.reach).await
 }

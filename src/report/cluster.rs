@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use comfy_table::Table;
 
-use k3sup_rs_terminal::table::{render, table};
-use crate::cli::output::{age, bytes};
 use crate::cluster::quorum::{quorum, survives};
 use crate::cluster::snapshots::SnapshotStanding;
 use crate::cluster::view::{ClusterView, MemberView, NodeView};
+use crate::ops::units::{age, bytes};
+use k3sup_rs_terminal::table::{render, table};
 
 /// Certificates with fewer days left than this are pointed out.
 const CERTIFICATE_WARN_DAYS: u64 = 30;

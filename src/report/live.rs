@@ -8,8 +8,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::short::named;
 use super::text::clean;
-use k3sup_rs_terminal::output::{moving};
 use crate::run::event::Event;
+use k3sup_rs_terminal::output::moving;
 
 /// How often the line is drawn.
 const TICK: Duration = Duration::from_millis(200);

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
+use crate::ops::units::{age, bytes};
 use k3sup_rs_terminal::table::{render, table};
-use crate::cli::output::{age, bytes};
 
 /// How much a host has to do; nothing of one that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -1,17 +1,22 @@
 //! Events → text, tables and JSON. Knows nothing of how they came to be.
 
+pub(crate) mod adopt;
 pub mod answers;
+pub(crate) mod certificates;
 pub mod checks;
 pub mod cluster;
+pub(crate) mod defrag;
 mod heartbeat;
 mod live;
 pub mod loads;
 pub mod page;
+pub(crate) mod secrets_encrypt;
 pub mod short;
 pub mod sink;
 #[cfg(test)]
 mod tests;
 pub mod text;
+pub(crate) mod verify;
 
 pub(crate) use k3sup_rs_terminal::escape as terminal;
 pub use k3sup_rs_terminal::style;

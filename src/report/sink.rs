@@ -8,8 +8,8 @@ use super::live::Live;
 use super::short::Short;
 use super::terminal::printable;
 use super::text::{Detail, lines};
-use k3sup_rs_terminal::output::{at_rest, moving};
 use crate::run::event::{Event, EventSink, HostRecap};
+use k3sup_rs_terminal::output::{at_rest, moving};
 
 /// How much of a run is shown.
 pub enum Look {
@@ -67,7 +67,7 @@ impl<W: Write + Send> TextSink<W> {
     /// Reports long steps on standard error, unless a live line shows them or the run is quiet.
     pub(crate) fn with_heartbeat(mut self) -> Self {
         if self.live.is_none() && matches!(self.teller, Teller::Whole { .. } | Teller::Short(_)) {
-            self.heartbeat = Some(Heartbeat::start(heartbeat::INTERVAL, crate::cli::output::error));
+            self.heartbeat = Some(Heartbeat::start(heartbeat::INTERVAL, crate::ops::units::error));
         }
         self
     }

@@ -4,8 +4,8 @@ use clap::Subcommand;
 
 use super::connection::Connection;
 use super::show::Show;
-use crate::output;
 use crate::error::Failure;
+use crate::output;
 use crate::rpc::client::Client;
 use crate::rpc::errors::ApiError;
 use crate::rpc::pb::etcdserverpb::{

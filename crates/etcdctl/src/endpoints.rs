@@ -8,8 +8,8 @@ use serde_json::{Value as Json, json};
 use super::answers::{header, sparse};
 use super::connection::Connection;
 use super::show::{Answer, Fields, Show, Table};
-use crate::output;
 use crate::error::{ExitCode, Failure};
+use crate::output;
 use crate::rpc::errors::ApiError;
 use crate::rpc::pb::etcdserverpb::{
     HashKvRequest, HashKvResponse, MemberListRequest, RangeRequest, StatusRequest, StatusResponse,

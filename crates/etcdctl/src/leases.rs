@@ -6,8 +6,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::connection::Connection;
 use super::show::Show;
 use super::{hex_number, refused};
-use crate::output;
 use crate::error::{ExitCode, Failure};
+use crate::output;
 use crate::rpc::errors::ApiError;
 use crate::rpc::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,

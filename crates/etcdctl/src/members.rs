@@ -5,8 +5,8 @@ use clap::Subcommand;
 use super::connection::Connection;
 use super::hex_number;
 use super::show::{Answer, Show};
-use crate::output;
 use crate::error::{ExitCode, Failure};
+use crate::output;
 use crate::rpc::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, MoveLeaderRequest, ResponseHeader, StatusRequest,

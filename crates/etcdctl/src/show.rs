@@ -6,10 +6,10 @@ use clap::ValueEnum;
 use serde_json::Value as Json;
 
 use super::go;
-use crate::{output, table};
 use crate::error::{ExitCode, Failure};
 use crate::rpc::pb::etcdserverpb::ResponseHeader;
 use crate::rpc::pb::mvccpb::KeyValue;
+use crate::{output, table};
 
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -10,13 +10,13 @@ use super::connection::Connection;
 use super::endpoints::size;
 use super::refused;
 use super::show::{Answer, Fields, Show, Table};
-use crate::output;
 use crate::error::{ExitCode, Failure, chain};
 use crate::etcd::config::Config;
 use crate::etcd::restore::Restore;
 use crate::etcd::source;
 use crate::node::database::{self, HashCheck, Status};
 use crate::node::snapshots::inspect::content;
+use crate::output;
 use crate::rpc::pb::etcdserverpb::SnapshotRequest;
 use crate::store::types::Revision;
 

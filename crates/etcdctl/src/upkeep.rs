@@ -4,8 +4,8 @@ use clap::Subcommand;
 
 use super::connection::Connection;
 use super::show::Show;
-use crate::output;
 use crate::error::{ExitCode, Failure};
+use crate::output;
 use crate::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::rpc::pb::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest};
 

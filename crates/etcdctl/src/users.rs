@@ -6,8 +6,8 @@ use super::connection::Connection;
 use super::passwords;
 use super::roles;
 use super::show::Show;
-use crate::output;
 use crate::error::{ExitCode, Failure};
+use crate::output;
 use crate::rpc::pb::authpb::UserAddOptions;
 use crate::rpc::pb::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,

@@ -1,14 +1,9 @@
-//! Which inventory is meant when nobody names one: what lies in the directory, or what its `ansible.cfg` says.
+//! Finds the inventory of a directory when none is named.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::CommandFactory as _;
-use clap::parser::ValueSource;
-
-use super::ansible_cfg::AnsibleConfig;
-use super::{Cli, output, playbook};
-use crate::error::{ExitCode, Failure};
+use crate::ansible_cfg::AnsibleConfig;
+use crate::error::Failure;
 
 /// What inventories are called, in the order in which they are looked for.
 const NAMES: [&str; 3] = ["inventory", "inventories", "hosts"];
@@ -22,61 +17,22 @@ const BESIDE: [&str; 2] = ["group_vars", "host_vars"];
 
 /// What was found.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
+pub enum Discovery {
     /// This one.
     One(PathBuf),
     /// Any of these.
     Several(Vec<PathBuf>),
 }
 
-/// `arguments` with the inventory that is there, as if it had been named, where one is wanted and nobody names it.
-pub(super) fn with_inventory(mut arguments: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    if Path::new(playbook::INVENTORY).exists() {
-        return Ok(arguments);
-    }
-    let Some(found) = found(Path::new("."))? else { return Ok(arguments) };
-    // What is wrong with them is said by whoever reads them next.
-    let Ok(matches) = Cli::command().try_get_matches_from(&arguments) else { return Ok(arguments) };
-    let (mut verbs, mut verb) = (0, &matches);
-    let mut plays = false;
-    while let Some((name, below)) = verb.subcommand() {
-        plays |= name == "play";
-        (verbs, verb) = (verbs + 1, below);
-    }
-    let wanted = verb.ids().any(|id| id == "inventory")
-        && verb.value_source("inventory") == Some(ValueSource::DefaultValue);
-    match found {
-        _ if !wanted => {}
-        Found::One(path) => {
-            if !matches!(verb.try_get_one::<bool>("quiet"), Ok(Some(true))) {
-                output::error(&format!("note: the inventory is {}", path.display()));
-            }
-            let mut named = OsString::from("--inventory=");
-            named.push(path);
-            // Behind the program's name and the verb's.
-            arguments.insert(verbs + 1, named);
-        }
-        // A playbook may be for this machine alone.
-        Found::Several(_) if plays => {}
-        Found::Several(paths) => {
-            let names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
-            let message = format!("there are several inventories: {}", names.join(", "));
-            let hint = format!("name one: -i {}", names.first().cloned().unwrap_or_default());
-            return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
-        }
-    }
-    Ok(arguments)
-}
-
 /// The inventory of `directory`: the one that `ansible.cfg` names, else the first by name.
-fn found(directory: &Path) -> Result<Option<Found>, Failure> {
+pub fn discover(directory: &Path) -> Result<Option<Discovery>, Failure> {
     let configured = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
     if directory.join("ansible.cfg").is_file()
         || configured.iter().any(|name| std::env::var_os(name).is_some())
     {
         let named = AnsibleConfig::find()?.inventory.filter(|path| path.exists());
         if let Some(path) = named {
-            return Ok(Some(Found::One(path)));
+            return Ok(Some(Discovery::One(path)));
         }
     }
     let there = inventories(directory);
@@ -91,11 +47,11 @@ fn found(directory: &Path) -> Result<Option<Found>, Failure> {
     }))
 }
 
-fn among(mut paths: Vec<PathBuf>, directory: &Path) -> Found {
+fn among(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
     match paths.len() {
-        0 => Found::One(directory.to_owned()),
-        1 => Found::One(paths.remove(0)),
-        _ => Found::Several(paths),
+        0 => Discovery::One(directory.to_owned()),
+        1 => Discovery::One(paths.remove(0)),
+        _ => Discovery::Several(paths),
     }
 }
 
@@ -133,19 +89,19 @@ mod tests {
             std::fs::write(&path, "").unwrap();
             path
         };
-        let found = || found(dir.path()).unwrap();
+        let found = || discover(dir.path()).unwrap();
         assert_eq!(found(), None);
         put("hosts.md");
         let ini = put("hosts.ini");
-        assert_eq!(found(), Some(Found::One(ini.clone())));
+        assert_eq!(found(), Some(Discovery::One(ini.clone())));
         let plain = put("hosts");
-        assert_eq!(found(), Some(Found::Several(vec![plain, ini])));
+        assert_eq!(found(), Some(Discovery::Several(vec![plain, ini])));
         let prod = put("inventories/prod.yaml");
         put("inventories/group_vars/all.yml");
-        assert_eq!(found(), Some(Found::One(prod.clone())));
+        assert_eq!(found(), Some(Discovery::One(prod.clone())));
         let stage = put("inventories/stage.yaml");
-        assert_eq!(found(), Some(Found::Several(vec![prod, stage])));
+        assert_eq!(found(), Some(Discovery::Several(vec![prod, stage])));
         let own = put("inventory.ini");
-        assert_eq!(found(), Some(Found::One(own)));
+        assert_eq!(found(), Some(Discovery::One(own)));
     }
 }

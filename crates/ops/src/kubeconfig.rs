@@ -1,13 +1,9 @@
-//! `k3sup-rs kubeconfig`: a K3s cluster's administrator's credentials, fetched from a server and merged
-//! into what a person has.
+//! Fetches the administrator's kubeconfig from a K3s server and merges it into the user's.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::target::{self, Target};
-use super::{clusters, output};
 use crate::cluster::k3s::kubeconfig::{adapted, merged};
 use crate::cluster::layout::{Distribution, Layout, Role};
 use crate::error::{ExitCode, Failure};
@@ -18,66 +14,53 @@ use crate::protocol::{Observed, Read};
 use crate::run::address;
 use crate::run::reach::Reach;
 use crate::template::Engine;
-use crate::yaml;
+use crate::{Context, cluster_state, distribution, journal, server, yaml};
 
 /// Largest kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// Which cluster, and where to put it.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs kubeconfig -i inventory.yaml              merge it into ~/.kube/config
-  k3sup-rs kubeconfig -i inventory.yaml --switch     and make it the current context
-  k3sup-rs kubeconfig -i inventory.yaml --print      print it alone
-
-The file that was there is kept beside it, with the time in its name; both are readable by you alone.")]
-pub struct Args {
-    /// Which cluster
-    #[command(flatten)]
-    target: Target,
-    /// Name of the context, the cluster and the user [default: the cluster's name]
-    #[arg(long, value_name = "NAME")]
-    context: Option<String>,
-    /// Address of the API [default: `api_endpoint` or the load balancer's, else the server's]
-    #[arg(long, value_name = "URL")]
-    server: Option<String>,
-    /// File to merge into [default: the first of $KUBECONFIG, else ~/.kube/config]
-    #[arg(long, value_name = "FILE")]
-    file: Option<PathBuf>,
-    /// Make it the current context
-    #[arg(long)]
-    switch: bool,
-    /// Print it and change no file
-    #[arg(long, conflicts_with_all = ["file", "switch"])]
-    print: bool,
+/// Overrides for the fetched kubeconfig.
+#[derive(Clone, Debug, Default)]
+pub struct KubeconfigRequest {
+    /// The name of the context, the cluster and the user; the cluster's name if `None`.
+    pub context_name: Option<String>,
+    /// The URL of the API; derived from the inventory if `None`.
+    pub server: Option<String>,
 }
 
-/// Fetches and merges.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    let inventory = args.target.read()?;
-    if inventory.distribution != Distribution::K3s {
+/// A kubeconfig with one context.
+pub struct Kubeconfig {
+    /// The name of the context.
+    pub context_name: String,
+    /// The document, which contains the administrator's private key.
+    pub document: Json,
+    /// The file that the inventory names for it.
+    inventory_file: Option<PathBuf>,
+}
+
+impl Kubeconfig {
+    /// Merges it into `file`, or else into the file that the inventory names or kubectl reads, and
+    /// returns that file. `switch` makes it the current context.
+    pub fn merge(&self, file: Option<PathBuf>, switch: bool) -> Result<PathBuf, Failure> {
+        let path = file.or_else(|| self.inventory_file.clone()).map_or_else(default_file, Ok)?;
+        merge_into(&path, &self.document, switch)?;
+        Ok(path)
+    }
+}
+
+/// Fetches the kubeconfig of the cluster.
+pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubeconfig, Failure> {
+    let inventory = context.inventory()?;
+    if !distribution::describe(inventory.distribution).has_kubernetes {
         let why = "only a cluster with `distribution: k3s` has a kubeconfig";
         return Err(Failure::new(ExitCode::BadInput, why).hint(
             "the embedded node's store is reached with the etcdctl.env that `up` names at its end",
         ));
     }
-    let reach = Reach::new(&inventory, &args.target.asked()?, false, Arc::new(|_, _| {}))
-        .with_binaries(args.target.bin_dir.as_deref());
-    let name = args.context.as_deref().unwrap_or(&inventory.cluster_name);
-    let config = fetch(&inventory, &reach, name, args.server.as_deref()).await?;
-    if args.print {
-        return output::write_all(text_of(&config)?.as_bytes());
-    }
-    let path = match args.file {
-        Some(path) => path,
-        None => named_file(&inventory).map_or_else(default_file, Ok)?,
-    };
-    merge_into(&path, &config, args.switch)?;
-    output::line(&format!(
-        "context {name} is in {}\n  kubectl --context {name} get nodes",
-        path.display()
-    ))
+    let reach = context.connector(&inventory)?;
+    let context_name = request.context_name.as_ref().unwrap_or(&inventory.cluster_name).clone();
+    let document = fetch(&inventory, &reach, &context_name, request.server.as_deref()).await?;
+    Ok(Kubeconfig { context_name, document, inventory_file: named_file(&inventory) })
 }
 
 /// The kubeconfig of the first server that has one, made fit for use from here.
@@ -105,8 +88,8 @@ pub async fn fetch(
 }
 
 async fn read(reach: &Reach, host: &Host) -> Result<Json, String> {
-    let mut session = target::session(reach, host).await.map_err(|failure| failure.message)?;
-    let facts = target::facts(session.as_mut()).await?;
+    let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
+    let facts = server::facts(session.as_mut()).await?;
     let layout = Layout::on_host(Distribution::K3s, Role::Server, &facts);
     let path = layout.k3s_node(Role::Server, &host.name).kubeconfig;
     let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
@@ -178,7 +161,7 @@ fn default_file() -> Result<PathBuf, Failure> {
 }
 
 /// Merges `config` into the file at `path`, which is kept beside it as it was.
-pub(super) fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
+pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
     let shown = path.display();
     let failed = |error: std::io::Error| Failure::new(ExitCode::Error, format!("{shown}: {error}"));
     let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{shown}: {why}"));
@@ -199,7 +182,7 @@ pub(super) fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(),
         files::private_directory(parent).map_err(failed)?;
     }
     if let Some(old) = old {
-        let backup = format!("{shown}.{}~", target::now_unix_s());
+        let backup = format!("{shown}.{}~", journal::now_unix_s());
         files::write_private(Path::new(&backup), old.as_bytes()).map_err(failed)?;
     }
     files::write_private(path, text_of(&new)?.as_bytes()).map_err(failed)
@@ -212,10 +195,10 @@ pub fn text_of(config: &Json) -> Result<String, Failure> {
 
 /// Keeps the kubeconfig of the cluster with what else is kept of it, and says where.
 pub async fn keep(inventory: &Inventory, reach: &Reach) -> Result<PathBuf, Failure> {
-    let path = clusters::private_directory(&inventory.cluster_name)?.join("kubeconfig");
+    let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
     let config = fetch(inventory, reach, &inventory.cluster_name, None).await?;
     files::write_private(&path, text_of(&config)?.as_bytes())
-        .map_err(|error| clusters::failed(&path, &error))?;
+        .map_err(|error| cluster_state::io_failure(&path, &error))?;
     if let Some(named) = named_file(inventory) {
         merge_into(&named, &config, false)?;
     }
@@ -229,7 +212,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::inventory_of;
+    use crate::testing::inventory_of;
 
     #[test]
     fn clients_go_where_the_inventory_says() {

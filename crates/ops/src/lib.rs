@@ -5,22 +5,46 @@
 //! progress and questions go to the context's [`Observer`]. Whatever differs between K3s and the
 //! built-in node is behind [`distribution`].
 
+pub mod adopt;
+pub mod ansible_cfg;
 pub mod bundle;
+pub mod certificate;
 pub mod cluster_state;
 mod context;
+pub mod defrag;
 pub mod distribution;
+pub mod inventory_discovery;
 pub mod inventory_source;
 pub mod journal;
+mod kube_api;
+pub mod kubeconfig;
+pub mod local_node;
+pub mod maintenance;
+pub mod membership;
 mod observer;
 pub mod operation;
 pub mod playbook_run;
+pub mod preflight;
+pub mod ready;
+pub mod render;
+pub mod reset;
+pub mod secrets_encrypt;
 pub mod server;
 pub mod snapshot;
+pub mod status;
+#[cfg(test)]
+mod testing;
+pub mod token;
+pub mod units;
+pub mod up;
+pub mod upgrade;
+pub mod verify;
 
 pub use context::{Context, Preflight, RunOptions};
 pub use observer::{Observer, Silent};
 
-use k3sup_rs_base::{cluster, error, limits, pki, protocol, secret, vault, yaml};
-use k3sup_rs_hosts::{control, remote, run};
+use k3sup_rs_base::{cluster, error, limits, pki, protocol, secret, vault, version, yaml};
+use k3sup_rs_hosts::{control, host, remote, run};
 use k3sup_rs_node::node;
 use k3sup_rs_plan::{inventory, template};
+use k3sup_rs_store::rpc;

@@ -50,6 +50,11 @@ pub trait Observer: Send + Sync {
     fn vault(&self) -> Result<Vault, Failure> {
         Ok(Vault::default())
     }
+
+    /// Reports progress that the user must act on, even if other progress is not shown.
+    fn notice(&self, message: &str) -> Result<(), Failure> {
+        self.progress(message)
+    }
 }
 
 /// An [`Observer`] that shows nothing and declines every question.

@@ -33,8 +33,8 @@ pub enum Purpose {
     Own,
 }
 
-/// A callback that receives every event of a playbook before the observer does.
-pub type EventListener = Arc<dyn Fn(&Event) + Send + Sync>;
+/// A sink that receives every event of a playbook before the observer does.
+pub type EventListener = Arc<Mutex<dyn EventSink>>;
 
 /// Describes a playbook that is about to run, for [`Observer::playbook_started`](crate::Observer::playbook_started).
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +93,13 @@ impl<'a> PlaybookRun<'a> {
     /// Also passes every event to `listener`.
     pub fn with_listener(self, listener: EventListener) -> Self {
         Self { listener: Some(listener), ..self }
+    }
+
+    /// Runs the playbook and applies [`ensure_success`] to its summary.
+    pub async fn run_to_success(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
+        let outcome = self.run(context).await?;
+        ensure_success(&outcome.summary, context.options.check)?;
+        Ok(outcome)
     }
 
     /// Runs the playbook. Failed and unreachable hosts are not an error: see [`ensure_success`].
@@ -200,9 +207,16 @@ struct SharedSink {
 impl EventSink for SharedSink {
     fn event(&mut self, event: &Event) {
         if let Some(listener) = &self.listener {
-            listener(event);
+            listener.lock().event(event);
         }
         self.sink.lock().event(event);
+    }
+
+    fn task_tags(&mut self, tags: &[String]) {
+        if let Some(listener) = &self.listener {
+            listener.lock().task_tags(tags);
+        }
+        self.sink.lock().task_tags(tags);
     }
 
     fn aborted(&mut self) {

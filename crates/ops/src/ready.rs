@@ -1,4 +1,4 @@
-//! `k3sup-rs ready`: waits until a cluster can be used, by its kubeconfig alone.
+//! Waits until a cluster is usable, given only its kubeconfig.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,68 +7,52 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value as Json, json};
 
-use crate::cli::verify::api::{Api, client};
-use crate::cli::{clusters, output};
 use crate::error::{ExitCode, Failure};
-use crate::yaml;
+use crate::kube_api::{Api, client};
+use crate::{Observer, cluster_state, yaml};
 
 /// The account that pods run as when they name none: without it none starts.
 const ACCOUNT: &str = "/api/v1/namespaces/default/serviceaccounts/default";
 
-/// Which cluster, and how long.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs ready --context home
-  k3sup-rs ready --kubeconfig ./kubeconfig --attempts 100 --pause 3s
-
-kubectl is not needed.")]
-pub struct Args {
-    /// The kubeconfig [default: ~/.kube/config]
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
-    /// Its context
-    #[arg(long, default_value = "default", value_name = "NAME")]
-    context: String,
-    /// How often to look
-    #[arg(long, default_value_t = 25, value_name = "COUNT")]
-    attempts: u32,
-    /// How long to wait before the next look
-    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = humantime::parse_duration)]
-    pause: Duration,
-    /// Say nothing but how it ends
-    #[arg(long)]
-    quiet: bool,
+/// The cluster to wait for, and for how long.
+#[derive(Clone, Debug)]
+pub struct ReadyRequest {
+    /// The kubeconfig; `~/.kube/config` if `None`.
+    pub kubeconfig: Option<PathBuf>,
+    /// The context in the kubeconfig.
+    pub context: String,
+    /// The maximum number of attempts.
+    pub attempts: u32,
+    /// The pause between attempts.
+    pub pause: Duration,
 }
 
-/// Looks until all is ready.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    let path = match &args.kubeconfig {
+/// Waits until all nodes are ready and the default service account exists. Reports each failed
+/// attempt to `observer`.
+pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(), Failure> {
+    let path = match &request.kubeconfig {
         Some(path) => path.clone(),
         None => etcetera::home_dir().map(|home| home.join(".kube/config")).map_err(|error| {
             Failure::new(ExitCode::Error, format!("no home directory: {error}"))
         })?,
     };
-    let text = std::fs::read_to_string(&path).map_err(|error| clusters::failed(&path, &error))?;
+    let text =
+        std::fs::read_to_string(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
     let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", path.display()));
     let config = yaml::parse(&path.display().to_string(), &text)
         .map_err(|findings| bad(yaml::report(&findings)))?;
-    let (url, config) = of_context(&config.root().to_json(), &args.context, &path).map_err(bad)?;
+    let (url, config) =
+        of_context(&config.root().to_json(), &request.context, &path).map_err(bad)?;
     let api = Api::at(&client(&config).map_err(bad)?, &url);
-    for attempt in 1..=args.attempts.max(1) {
-        let missing = missing(&api).await;
-        let Some(missing) = missing else {
-            return if args.quiet { Ok(()) } else { output::line("all nodes are ready") };
-        };
-        if attempt >= args.attempts {
+    for attempt in 1..=request.attempts.max(1) {
+        let Some(missing) = missing(&api).await else { break };
+        if attempt >= request.attempts {
             let message = format!("not ready after {attempt} looks: {missing}");
             return Err(Failure::new(ExitCode::Error, message)
                 .hint("look longer with --attempts, or at the nodes: kubectl describe nodes"));
         }
-        if !args.quiet {
-            output::line(&format!("{attempt}/{}: {missing}", args.attempts))?;
-        }
-        tokio::time::sleep(args.pause).await;
+        observer.progress(&format!("{attempt}/{}: {missing}", request.attempts))?;
+        tokio::time::sleep(request.pause).await;
     }
     Ok(())
 }

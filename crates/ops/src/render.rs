@@ -1,56 +1,36 @@
-//! `k3sup-rs render`: a file as a host would get it, without touching the host.
+//! Renders a file as a host would receive it, without connecting to the host.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
-use clap::ValueEnum;
 use serde_json::json;
 
-use super::inventory::InventoryArgs;
-use super::{clusters, output, snapshot, token};
-use crate::cluster::k3s::flags;
-use crate::cluster::layout::{Distribution, Role};
+use crate::cluster::layout::Role;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Host, Inventory};
 use crate::pki::Token;
+use crate::playbook_run::Purpose;
 use crate::run::reach::fleet;
-use crate::run::{Library, Wish, preview};
+use crate::run::{Wish, preview};
 use crate::secret::Secret;
-use crate::template::{Engine, Var};
+use crate::template::Var;
+use crate::{Context, cluster_state, distribution, snapshot, token};
 
-/// What to print, and for which host.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs render haproxy -i inventory.yaml
-  k3sup-rs render keepalived -i inventory.yaml --host lb2 -e loadbalancer_interface=eth1
-  k3sup-rs render config -i inventory.yaml --host server1
-  k3sup-rs render cloud-init -i inventory.yaml --host agent7 --with-token > user-data
-
-What only the host knows is assumed: no data yet, Debian, systemd. Say otherwise with -e, for example
--e ansible_os_family=Alpine.")]
-pub struct Args {
-    /// What to print
-    what: What,
-    #[command(flatten)]
-    inventory: InventoryArgs,
-    /// For this host; not needed when only one comes into question
-    #[arg(long)]
-    host: Option<String>,
-    /// Leave the token and other secrets in the output
-    #[arg(long)]
-    with_token: bool,
-    /// cloud-init, k3os: this server founds the cluster instead of joining it
-    #[arg(long)]
-    first: bool,
-    /// Templates here win over the built-in ones
-    #[arg(long, value_name = "DIR")]
-    playbook_dir: Option<PathBuf>,
+/// The file to render, and its host.
+#[derive(Clone, Debug)]
+pub struct RenderRequest {
+    /// The file.
+    pub file: HostFile,
+    /// The host; may be `None` if the choice is unambiguous.
+    pub host: Option<String>,
+    /// Leaves the token and other secrets unmasked.
+    pub with_token: bool,
+    /// Renders user data that bootstraps the cluster instead of joining it.
+    pub first: bool,
 }
 
-/// What can be printed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum What {
+/// The files that can be rendered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostFile {
     /// HAProxy's configuration on a load balancer
     Haproxy,
     /// keepalived's configuration on a load balancer
@@ -73,7 +53,23 @@ enum What {
     K3os,
 }
 
-impl What {
+impl HostFile {
+    /// Returns the name on the command line and in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Haproxy => "haproxy",
+            Self::Keepalived => "keepalived",
+            Self::Nginx => "nginx",
+            Self::KubeVip => "kube-vip",
+            Self::SnapshotMonitor => "snapshot-monitor",
+            Self::Systemd => "systemd",
+            Self::Openrc => "openrc",
+            Self::Config => "config",
+            Self::CloudInit => "cloud-init",
+            Self::K3os => "k3os",
+        }
+    }
+
     /// Whether a host of `role` has such a file.
     fn is_for(self, role: Option<Role>) -> bool {
         match self {
@@ -88,7 +84,8 @@ impl What {
         matches!(self, Self::Haproxy | Self::Nginx | Self::KubeVip | Self::SnapshotMonitor)
     }
 
-    fn template(self, role: Option<Role>) -> String {
+    /// Returns the template, unless the distribution has its own.
+    pub(crate) fn template(self, role: Option<Role>) -> String {
         let node = if role == Some(Role::Agent) { "agent" } else { "server" };
         match self {
             Self::Haproxy => "haproxy.cfg.j2".to_owned(),
@@ -104,67 +101,48 @@ impl What {
         }
     }
 
-    /// The template for K3s where it is another one.
-    fn k3s_template(self, role: Option<Role>) -> Option<String> {
-        let node = if role == Some(Role::Agent) { "agent" } else { "server" };
-        match self {
-            Self::Systemd => Some("k3s/k3s.service.j2".to_owned()),
-            Self::Openrc => Some("k3s/k3s.openrc.j2".to_owned()),
-            Self::Config => Some(format!("k3s/{node}.yaml.j2")),
-            _ => None,
-        }
-    }
-
     /// Whether the machine that gets it enters the cluster by itself.
     fn joins(self) -> bool {
         matches!(self, Self::CloudInit | Self::K3os)
     }
 }
 
-/// Prints the file.
-pub fn run(args: &Args) -> Result<(), Failure> {
-    let inventory = args.inventory.load()?;
-    let host = choose(&inventory, args)?;
-    if args.what == What::SnapshotMonitor {
-        monitor_fits(&inventory)?;
+/// Renders the requested file for a host of `inventory`.
+pub fn render(
+    context: &Context,
+    inventory: &Inventory,
+    request: &RenderRequest,
+) -> Result<String, Failure> {
+    let distribution = distribution::select(inventory.distribution);
+    let host = choose(inventory, request)?;
+    if request.file == HostFile::SnapshotMonitor {
+        monitor_fits(inventory)?;
     }
-    let fleet = fleet(&inventory, known_token(&inventory, args)?);
-    let here = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-    let library = Library::new(args.playbook_dir.as_deref(), &here);
+    let fleet = fleet(inventory, known_token(inventory, request)?);
     let mut vars = BTreeMap::from([
-        ("first".to_owned(), Var::Plain(json!(args.first))),
-        ("with_token".to_owned(), Var::Plain(json!(args.with_token))),
+        ("first".to_owned(), Var::Plain(json!(request.first))),
+        ("with_token".to_owned(), Var::Plain(json!(request.with_token))),
         ("join_url".to_owned(), Var::Template(json!("{{ entry_url or peers | first }}"))),
     ]);
-    let mut template = args.what.template(host.role());
-    if inventory.distribution == Distribution::K3s {
-        template = args.what.k3s_template(host.role()).unwrap_or(template);
-        vars.insert("k3s_config".to_owned(), k3s_config(host)?);
-    }
-    let wish = Wish { host: &host.name, template: &template, vars, secrets: args.with_token };
-    let shown = preview(&fleet, &library, wish)?;
+    vars.extend(distribution.template_vars(host)?);
+    let template = distribution.template(request.file, host.role());
+    let wish = Wish { host: &host.name, template: &template, vars, secrets: request.with_token };
+    let shown = preview(&fleet, &context.library(Purpose::Up), wish)?;
     if shown.origin != "built in" {
-        output::error(&format!("note: the template is {}", shown.origin));
+        context.warning(&format!("note: the template is {}", shown.origin));
     }
-    if args.what.joins() {
-        warn(args, &host.name);
+    if request.file.joins() {
+        warn(context, request, &host.name);
     }
-    let has = |name: &str| host.vars.get(name).is_some();
-    if args.what == What::CloudInit
-        && inventory.distribution == Distribution::K3s
-        && !has("k3s_version")
-    {
-        output::error(
-            "note: no `k3s_version` is said: the machine gets what is the newest of its channel on its first \
-             boot, which may be newer than the servers",
-        );
+    if let Some(note) = distribution.render_note(request.file, host) {
+        context.warning(note);
     }
-    output::write_all(shown.text.as_bytes())
+    Ok(shown.text)
 }
 
 /// Whether there is something that the jobs could watch.
 fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
-    if inventory.distribution != Distribution::K3s {
+    if !distribution::describe(inventory.distribution).has_kubernetes {
         let message = "snapshot-monitor is for `distribution: k3s`";
         return Err(Failure::new(ExitCode::BadInput, message)
             .hint("servers of this program's own say it themselves: `status`, /metrics"));
@@ -172,41 +150,27 @@ fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
     snapshot::settings(inventory).map(drop)
 }
 
-/// K3s's settings of a host, as its file gets them.
-fn k3s_config(host: &Host) -> Result<Var, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name));
-    let config = Engine::new()
-        .evaluate(&json!("{{ config | default({}) }}"), &host.vars)
-        .map_err(|error| bad(error.to_string()))?;
-    let Some(settings) = config.value.as_object() else {
-        return Err(bad("`config` must be a mapping of K3s's settings".to_owned()));
-    };
-    let settings = flags::of_role(host.role().unwrap_or(Role::Server), settings);
-    Ok(Var::data(settings.into(), config.secret))
-}
-
 /// The host that is named, or the only one that such a file is for.
-fn choose<'a>(inventory: &'a Inventory, args: &Args) -> Result<&'a Host, Failure> {
+fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-    let what = args.what.to_possible_value().map(|value| value.get_name().to_owned());
-    let what = what.unwrap_or_default();
+    let what = request.file.name();
     let fitting: Vec<&Host> =
-        inventory.hosts.iter().filter(|host| args.what.is_for(host.role())).collect();
+        inventory.hosts.iter().filter(|host| request.file.is_for(host.role())).collect();
     let names = fitting.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
-    let host = match (&args.host, fitting.as_slice()) {
+    let host = match (&request.host, fitting.as_slice()) {
         (Some(name), _) => match inventory.host(name) {
             None => return Err(bad(format!("{name} is not in the inventory"))),
-            Some(host) if args.what.is_for(host.role()) => host,
+            Some(host) if request.file.is_for(host.role()) => host,
             Some(_) => {
                 let hint = format!("it is for {names}");
                 return Err(bad(format!("{what} is nothing for {name}")).hint(hint));
             }
         },
         (None, [host]) => host,
-        (None, [host, ..]) if args.what.is_alike() => host,
+        (None, [host, ..]) if request.file.is_alike() => host,
         (None, []) => {
-            let group = match args.what {
-                What::Haproxy | What::Keepalived | What::Nginx => "loadbalancers",
+            let group = match request.file {
+                HostFile::Haproxy | HostFile::Keepalived | HostFile::Nginx => "loadbalancers",
                 _ => "servers",
             };
             return Err(bad(format!("no host of the inventory has use for {what}"))
@@ -219,23 +183,23 @@ fn choose<'a>(inventory: &'a Inventory, args: &Args) -> Result<&'a Host, Failure
     };
     let server = host.role() == Some(Role::Server);
     let alone = inventory.servers().count() == 1 && inventory.load_balancers().next().is_none();
-    if args.what.joins() && !args.first && server && alone {
+    if request.file.joins() && !request.first && server && alone {
         return Err(bad(format!("there is no server that {} could join", host.name))
             .hint("--first: it founds the cluster"));
     }
-    if args.first && !(args.what.joins() && server) {
+    if request.first && !(request.file.joins() && server) {
         return Err(bad("--first is for servers, with cloud-init and k3os".to_owned()));
     }
     Ok(host)
 }
 
 /// The token in the form that a node joins with; any text when it is not shown.
-fn known_token(inventory: &Inventory, args: &Args) -> Result<Secret, Failure> {
-    let known = clusters::known_token(inventory)?;
-    if !args.with_token {
+fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret, Failure> {
+    let known = cluster_state::known_token(inventory)?;
+    if !request.with_token {
         return Ok(known.unwrap_or_default());
     }
-    if !args.what.joins() {
+    if !request.file.joins() {
         return Ok(known.unwrap_or_default());
     }
     let Some(secret) = known else {
@@ -245,8 +209,9 @@ fn known_token(inventory: &Inventory, args: &Args) -> Result<Secret, Failure> {
     let parsed = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))?;
     let full = token::full(parsed, &inventory.cluster_name)?;
-    let joins_embedded = inventory.distribution == Distribution::Embedded && !args.first;
-    if full.ca_hash.is_none() && joins_embedded && args.what == What::CloudInit {
+    let needs_hash =
+        distribution::describe(inventory.distribution).joins_with_ca_hash && !request.first;
+    if full.ca_hash.is_none() && needs_hash && request.file == HostFile::CloudInit {
         let message = "the token has no hash of the cluster's CA, and a node joins no cluster that it cannot check";
         return Err(Failure::new(ExitCode::BadInput, message).hint(
             "run `k3sup-rs up` first, or give the full token: `k3sup-rs token show` has it",
@@ -255,17 +220,18 @@ fn known_token(inventory: &Inventory, args: &Args) -> Result<Secret, Failure> {
     Ok(full.text())
 }
 
-fn warn(args: &Args, host: &str) {
-    if args.with_token {
-        output::error(
+fn warn(context: &Context, request: &RenderRequest, host: &str) {
+    if request.with_token {
+        context.warning(
             "warning: the output holds the cluster's token: whoever reads it can join the cluster. \
              Clouds show user data to every process of the machine; replace the token when you can",
         );
     } else {
-        output::error("note: the token is not in the output; its head says where it is looked for");
+        context
+            .warning("note: the token is not in the output; its head says where it is looked for");
     }
-    if args.first {
-        output::error(&format!(
+    if request.first {
+        context.warning(&format!(
             "warning: whenever {host} boots from this with an empty disk it founds a new cluster; \
              once the cluster is there, render it without --first"
         ));

@@ -7,9 +7,9 @@ use serde_json::Value as Json;
 use super::login::{Login, host_name};
 use super::save::Save;
 use super::{K3sArgs, Typed, up};
-use crate::cli::adopt;
 use crate::cli::ask::Passwords;
 use crate::error::{ExitCode, Failure};
+use crate::ops::adopt;
 use crate::run::reach::Reach;
 use crate::secret::Secret;
 
@@ -64,7 +64,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     // What is there already keeps its settings, its token and its nodes.
     let found = match facts.k3s.as_slice() {
         [] => None,
-        installed => match adopt::found(args.login.vars()?, &asked).await {
+        installed => match adopt::find_cluster(args.login.vars()?, &asked).await {
             Ok(found) => Some(found),
             // An earlier run of this verb ended half way.
             Err(_) if installed.iter().all(|k3s| k3s.is_own) => None,

@@ -7,8 +7,10 @@ use serde_json::{Map, Value as Json};
 use super::login::{Login, host_name, quoted};
 use super::{K3sArgs, Typed, up};
 use crate::cli::ask::Passwords;
-use crate::cli::{adopt, clusters, output};
+use crate::cli::output;
 use crate::error::{ExitCode, Failure};
+use crate::ops::inventory_source::address_and_port;
+use crate::ops::{adopt, cluster_state};
 use crate::secret::Secret;
 use crate::template::with_templates_disabled;
 
@@ -65,7 +67,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let asked = args.passwords.ask()?;
     let server = args.server_login()?;
-    let found = adopt::found(server.vars()?, &asked).await?;
+    let found = adopt::find_cluster(server.vars()?, &asked).await?;
     let address = args.login.address()?.to_owned();
     // The hosts chose these values, and an inventory's strings are templates.
     let mut typed = Typed { tree: with_templates_disabled(found.inventory) };
@@ -99,7 +101,7 @@ impl Args {
             (Some(token), _) => Some(token.clone()),
             (None, Some(path)) => {
                 let text = std::fs::read_to_string(path);
-                Some(text.map_err(|error| clusters::failed(path, &error))?)
+                Some(text.map_err(|error| cluster_state::io_failure(path, &error))?)
             }
             (None, None) => None,
         };
@@ -133,8 +135,7 @@ impl Args {
             let wrong =
                 || bad(format!("--server-url {url}: write it like https://api.example.com:6443"));
             let place = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
-            let (name, port) =
-                crate::ops::inventory_source::address_and_port(place).ok_or_else(wrong)?;
+            let (name, port) = address_and_port(place).ok_or_else(wrong)?;
             vars.insert("api_endpoint".to_owned(), name.into());
             vars.insert("api_port".to_owned(), port.unwrap_or(443).into());
         }

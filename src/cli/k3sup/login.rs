@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::{Map, Value as Json};
 
 use super::Typed;
-use crate::cli::target;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
+use crate::ops::server;
 use crate::protocol::Facts;
 use crate::remote::Session;
 use crate::run::reach::{Asked, Reach};
@@ -115,8 +115,8 @@ impl Login {
         let host =
             inventory.hosts.first().ok_or_else(|| Failure::new(ExitCode::Error, "no host"))?;
         let reach = Reach::new(inventory, asked, false, Arc::new(|_, _| {}));
-        let mut session = target::session(&reach, host).await?;
-        let facts = target::facts(session.as_mut()).await;
+        let mut session = server::session(&reach, host).await?;
+        let facts = server::facts(session.as_mut()).await;
         let facts = facts
             .map_err(|why| Failure::new(ExitCode::HostFailed, format!("{}: {why}", host.name)))?;
         Ok((session, facts))

@@ -14,11 +14,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
 
-use super::inventory;
-use super::playbook::{self, Purpose, RunArgs};
+use super::playbook::RunArgs;
 use crate::cluster::k3s::installed::of_arguments;
 use crate::error::Failure;
 use crate::inventory::{Inventory, Need, Request};
+use crate::ops::playbook_run::{PlaybookRun, Purpose};
+use crate::ops::{self, inventory_source};
 use crate::run::reach::{Asked, Reach};
 use login::Login;
 
@@ -143,7 +144,7 @@ impl Typed {
     fn inventory(&self, extra_vars: &[String]) -> Result<Inventory, Failure> {
         let name = "the command line".to_owned();
         let extra =
-            Inventory::extra_vars(extra_vars).map_err(|found| inventory::failure(&found))?;
+            Inventory::extra_vars(extra_vars).map_err(|found| inventory_source::failure(&found))?;
         let request = Request {
             texts: BTreeMap::from([(name.clone(), self.tree.to_string())]),
             sources: vec![name],
@@ -151,7 +152,7 @@ impl Typed {
             need: Need::Cluster,
             ..Request::default()
         };
-        let read = Inventory::read(request).map_err(|found| inventory::failure(&found))?;
+        let read = Inventory::read(request).map_err(|found| inventory_source::failure(&found))?;
         // There is no file to correct.
         Ok(Inventory { warnings: Vec::new(), ..read })
     }
@@ -159,9 +160,6 @@ impl Typed {
 
 /// What `up` does, on the host inside of `run`'s limit; gives the way to the hosts.
 async fn up(run: &RunArgs, inventory: Inventory, asked: Asked) -> Result<Reach, Failure> {
-    let finished =
-        playbook::run_on(run, inventory, &mut Some(asked), super::up::PLAYBOOK, Purpose::Up)
-            .await?;
-    playbook::ended(&finished.summary, false)?;
-    Ok(finished.reach)
+    let playbook = PlaybookRun::new(ops::up::PLAYBOOK, Purpose::Up).on(inventory);
+    Ok(playbook.run_to_success(&run.context().with_login(asked)).await?.reach)
 }

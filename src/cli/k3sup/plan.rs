@@ -6,9 +6,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::Typed;
-use crate::cli::{clusters, output};
+use crate::cli::output;
 use crate::cluster::k3s::installed::of_arguments;
 use crate::error::{ExitCode, Failure};
+use crate::ops::cluster_state;
 use crate::report::checks::count;
 use crate::yaml;
 
@@ -93,7 +94,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<Vec<Machine>, Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| clusters::failed(path, &error))?;
+    let text =
+        std::fs::read_to_string(path).map_err(|error| cluster_state::io_failure(path, &error))?;
     serde_json::from_str(&text).map_err(|error| {
         Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display()))
             .hint(r#"write a list such as [{"hostname": "node-1", "ip": "192.168.0.101"}]"#)

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use super::login::{Login, quoted};
-use crate::cli::{clusters, kubeconfig, output};
+use crate::cli::output;
 use crate::error::Failure;
 use crate::inventory::Inventory;
+use crate::ops::{cluster_state, kubeconfig};
 use crate::pki::files;
 use crate::run::address;
 use crate::run::reach::Reach;
@@ -45,7 +46,7 @@ impl Save {
         } else {
             let text = kubeconfig::text_of(&config)?;
             files::write_private(&path, text.as_bytes())
-                .map_err(|error| clusters::failed(&path, &error))?;
+                .map_err(|error| cluster_state::io_failure(&path, &error))?;
         }
         let context = shell_words::quote(&self.context);
         output::line(&format!(

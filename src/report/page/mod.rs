@@ -8,9 +8,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Deserialize;
 
 use super::checks::count;
-use crate::cli::output::{age, bytes};
 use crate::cluster::quorum::{quorum, survives};
 use crate::cluster::view::{CertificateView, ClusterView};
+use crate::ops::units::{age, bytes};
 use crate::run::history::{Outcome, Record};
 use html::{escaped, table};
 

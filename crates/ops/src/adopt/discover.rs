@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::future::join_all;
 use serde_json::{Map, Value as Json, json};
 
-use super::super::target;
 use super::understood;
 use crate::cluster::k3s::adopted::Node;
 use crate::cluster::k3s::installed::Installed;
@@ -18,6 +17,7 @@ use crate::protocol::{Facts, Observed, Read};
 use crate::remote::{RemoteError, Session};
 use crate::run::reach::{Asked, Reach};
 use crate::secret::Secret;
+use crate::server;
 
 /// Largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -28,14 +28,15 @@ const ASKED_MAX: usize = 3;
 /// How a host is reached, as variables of an inventory.
 type Way = Map<String, Json>;
 
-/// A living cluster.
-pub(super) struct Living {
-    pub(super) nodes: Vec<Node>,
+/// A running cluster, as its hosts describe it.
+pub struct RunningCluster {
+    /// The nodes, sorted by name.
+    pub nodes: Vec<Node>,
     pub(super) token: Secret,
     /// Nodes whose hosts could not be looked at, and why.
-    pub(super) unseen: Vec<(String, String)>,
+    pub unseen: Vec<(String, String)>,
     /// The data is in a datastore outside of the servers.
-    pub(super) external: bool,
+    pub external: bool,
 }
 
 /// A host that was looked at.
@@ -47,11 +48,11 @@ struct Seen {
 }
 
 /// Looks at the given hosts, asks a server for the others, and looks at those.
-pub(super) async fn living(
+pub(super) async fn discover(
     given: Vec<Way>,
     asked: &Asked,
     bin_dir: Option<&Path>,
-) -> Result<Living, Failure> {
+) -> Result<RunningCluster, Failure> {
     let Some(usual) = given.first().cloned() else {
         return Err(Failure::new(ExitCode::BadInput, "no host is given"));
     };
@@ -95,7 +96,7 @@ pub(super) async fn living(
         }
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Living { nodes, token, unseen, external })
+    Ok(RunningCluster { nodes, token, unseen, external })
 }
 
 fn first_line(failure: &Failure) -> String {
@@ -216,10 +217,10 @@ impl Looker<'_> {
             .with_binaries(self.bin_dir);
         let failed = |why: String| Failure::new(ExitCode::HostFailed, format!("{address}: {why}"));
         let mut session = connect(&reach, &host, None).await?;
-        let mut facts = target::facts(session.as_mut()).await.map_err(failed)?;
+        let mut facts = server::facts(session.as_mut()).await.map_err(failed)?;
         if !facts.is_root && facts.lab_root.is_none() {
             session = connect(&reach, &host, Some("root")).await?;
-            facts = target::facts(session.as_mut()).await.map_err(failed)?;
+            facts = server::facts(session.as_mut()).await.map_err(failed)?;
             way.insert("ansible_become".to_owned(), true.into());
         }
         let Some(installed) = facts.k3s.first().cloned() else {

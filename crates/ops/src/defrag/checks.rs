@@ -1,9 +1,9 @@
 //! The conditions under which `defrag` goes on, and its advice when it cannot. Pure.
 
-use crate::cli::output::bytes;
-use crate::cluster::layout::Distribution;
+use crate::distribution::Descriptor;
 use crate::error::{ExitCode, Failure};
 use crate::protocol::StoreStatus;
+use crate::units::bytes;
 
 /// The free space that must remain next to the new database, for the write-ahead log: two segments.
 const RESERVE_BYTES: u64 = 128 * 1024 * 1024;
@@ -69,7 +69,7 @@ pub(super) fn room(server: &str, status: &StoreStatus, free_bytes: u64) -> Resul
 pub(super) fn quota(
     server: &str,
     status: &StoreStatus,
-    distribution: Distribution,
+    distribution: &Descriptor,
 ) -> Result<Option<String>, Failure> {
     let Some(quota) = status.quota_bytes else { return Ok(None) };
     let reaches =
@@ -83,7 +83,7 @@ pub(super) fn quota(
 }
 
 /// Adds the advice for a full store to the failure of the write that follows clearing the alarm.
-pub(super) fn explain_failed_write(failure: Failure, distribution: Distribution) -> Failure {
+pub(super) fn explain_failed_write(failure: Failure, distribution: &Descriptor) -> Failure {
     if !failure.message.contains("database space exceeded") {
         return failure;
     }
@@ -91,20 +91,9 @@ pub(super) fn explain_failed_write(failure: Failure, distribution: Distribution)
         .hint("`k3sup-rs doctor` shows whether a member's disk is full instead")
 }
 
-fn with_advice(failure: Failure, distribution: Distribution) -> Failure {
-    let raise = match distribution {
-        Distribution::Embedded => {
-            "raise the quota: set `etcd-arg: [quota-backend-bytes=BYTES]` in the servers' `config`, \
-             and run `k3sup-rs up`"
-        }
-        // `up` restarts one server at a time and waits until it is ready, which none can become.
-        Distribution::K3s => {
-            "raise the quota: add `etcd-arg+: [quota-backend-bytes=BYTES]` in a file in config.yaml.d \
-             on every server, and restart K3s on all of them (K3s 1.21 has no such setting)"
-        }
-    };
+fn with_advice(failure: Failure, distribution: &Descriptor) -> Failure {
     failure
-        .hint(raise)
+        .hint(distribution.raise_quota_hint)
         .hint("or delete keys, which a full store still allows")
         .hint("then run this again; docs/operations/defrag.md has the steps")
 }

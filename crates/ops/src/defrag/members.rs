@@ -3,16 +3,16 @@
 use futures::future::join_all;
 use serde::Serialize;
 
-use crate::cli::output;
 use crate::cluster::view::Datastore;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Host, Inventory};
-use crate::ops::operation::ActiveOperation as Work;
-use crate::ops::server::ServerSession;
+use crate::operation::ActiveOperation;
 use crate::protocol::{
     Change, Measure, Measured, Observed, Read, StoreEndpoint, StoreMaintenance, StoreStatus,
 };
 use crate::run::reach::Reach;
+use crate::server::ServerSession;
+use crate::{Context, distribution};
 
 /// A voting member that has answered.
 pub(super) struct Member {
@@ -24,19 +24,26 @@ pub(super) struct Member {
     endpoint: StoreEndpoint,
 }
 
-/// A member in the JSON output.
-#[derive(Serialize)]
-pub(super) struct MemberReport<'a> {
-    server: &'a str,
-    leader: bool,
-    bytes_before: u64,
-    bytes: u64,
-    in_use_bytes: u64,
-    quota_bytes: Option<u64>,
+/// The state of a member before and after defragmenting.
+#[derive(Clone, Debug, Serialize)]
+pub struct MemberReport {
+    /// The server's name.
+    pub server: String,
+    /// Whether it is the leader.
+    pub leader: bool,
+    /// The initial size of its database.
+    pub bytes_before: u64,
+    /// The current size of its database.
+    pub bytes: u64,
+    /// The part of the database that holds live data.
+    pub in_use_bytes: u64,
+    /// Its quota, if known.
+    pub quota_bytes: Option<u64>,
 }
 
 /// Returns the voting members that answer, and the reason for each server that does not.
 pub(super) async fn find(
+    context: &Context,
     inventory: &Inventory,
     reach: &Reach,
     retry_ms: u64,
@@ -48,12 +55,17 @@ pub(super) async fn find(
             Err(problem) => problems.push(problem),
         }
     }
-    let mut answers = join_all(servers.iter_mut().map(|server| status(server, 0))).await;
+    let distribution = distribution::select(inventory.distribution);
+    let read_status = async |server: &mut ServerSession, retry_ms| {
+        let endpoint = distribution.store_endpoint(server, retry_ms);
+        status(server, endpoint).await
+    };
+    let mut answers = join_all(servers.iter_mut().map(|server| read_status(server, 0))).await;
     // Waiting is worthwhile only if the store may be full, since K3s then crashes again and again.
     let may_be_full = answers.iter().flatten().all(|status| status.is_full);
     if may_be_full && answers.iter().any(Result::is_err) {
-        output::error(&format!("waiting up to {} s for etcd to come up", retry_ms / 1000));
-        answers = join_all(servers.iter_mut().map(|server| status(server, retry_ms))).await;
+        context.warning(&format!("waiting up to {} s for etcd to come up", retry_ms / 1000));
+        answers = join_all(servers.iter_mut().map(|server| read_status(server, retry_ms))).await;
     }
     let mut members = Vec::new();
     for (server, answer) in servers.into_iter().zip(answers) {
@@ -62,7 +74,7 @@ pub(super) async fn find(
                 problems.push(format!("{}: skipped, because it is a learner", server.name));
             }
             Ok(status) => {
-                let endpoint = endpoint(&server, retry_ms);
+                let endpoint = distribution.store_endpoint(&server, retry_ms);
                 members.push(Member { initial_bytes: status.size_bytes, server, status, endpoint });
             }
             Err(problem) => problems.push(problem),
@@ -98,20 +110,11 @@ async fn open(
     Ok(Some(server))
 }
 
-fn endpoint(server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
-    let is_k3s = server.place.k3s.is_some();
-    // K3s's etcd always listens on loopback: on IPv6's in a cluster without IPv4.
-    let addresses = if is_k3s && server.lab_root.is_none() {
-        vec!["127.0.0.1".to_owned(), "[::1]".to_owned()]
-    } else {
-        let own = server.place.supervisor.rsplit_once(':');
-        own.map(|(address, _)| address.to_owned()).into_iter().collect()
-    };
-    StoreEndpoint { data_dir: server.place.layout.data_dir.clone(), is_k3s, addresses, retry_ms }
-}
-
-async fn status(server: &mut ServerSession, retry_ms: u64) -> Result<StoreStatus, String> {
-    match server.measure(Measure::Store(endpoint(server, retry_ms))).await? {
+async fn status(
+    server: &mut ServerSession,
+    endpoint: StoreEndpoint,
+) -> Result<StoreStatus, String> {
+    match server.measure(Measure::Store(endpoint)).await? {
         Measured::Store(status) => Ok(status),
         _ => Err(server.unexpected()),
     }
@@ -127,7 +130,7 @@ impl Member {
     /// Carries out one step, records it in the journal as `what`, and reads the new state.
     pub(super) async fn apply(
         &mut self,
-        work: &mut Work,
+        work: &mut ActiveOperation,
         what: &str,
         step: StoreMaintenance,
     ) -> Result<(), Failure> {
@@ -139,7 +142,7 @@ impl Member {
     }
 
     pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
-        let new = status(&mut self.server, self.endpoint.retry_ms).await.map_err(host_failed)?;
+        let new = status(&mut self.server, self.endpoint.clone()).await.map_err(host_failed)?;
         // K3s may have crashed between the status and the metrics, which have the quota.
         let quota_bytes = new.quota_bytes.or(self.status.quota_bytes);
         self.status = StoreStatus { quota_bytes, ..new };
@@ -147,18 +150,17 @@ impl Member {
     }
 
     /// Returns the free space of the file system that holds the database.
-    pub(super) async fn free_bytes(&mut self) -> Result<u64, Failure> {
-        let below = if self.endpoint.is_k3s { "server/db/etcd/member" } else { "server/db" };
-        let path = format!("{}/{below}", self.endpoint.data_dir);
+    pub(super) async fn free_bytes(&mut self, database_dir: &str) -> Result<u64, Failure> {
+        let path = format!("{}/{database_dir}", self.endpoint.data_dir);
         match self.server.read(Read::Space { path }).await.map_err(host_failed)? {
             Observed::Space { free_bytes, .. } => Ok(free_bytes),
             _ => Err(host_failed(self.server.unexpected())),
         }
     }
 
-    pub(super) fn report(&self) -> MemberReport<'_> {
+    pub(super) fn report(&self) -> MemberReport {
         MemberReport {
-            server: &self.server.name,
+            server: self.server.name.clone(),
             leader: self.status.is_leader,
             bytes_before: self.initial_bytes,
             bytes: self.status.size_bytes,

@@ -1,124 +1,132 @@
-//! `k3sup-rs defrag`: frees the store's unused space and clears its NOSPACE alarm.
+//! Frees the store's unused space and clears its NOSPACE alarm.
 
 mod checks;
 mod members;
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
-use serde_json::json;
+use serde::Serialize;
 
-use super::ask;
-use super::output::{self, Format, bytes};
-use super::target::Target;
-use crate::cluster::layout::Distribution;
+pub use members::MemberReport;
+
+use crate::Context;
+use crate::distribution::{self, Descriptor};
 use crate::error::{ExitCode, Failure};
-use crate::ops::operation::ActiveOperation as Work;
+use crate::inventory::Inventory;
+use crate::operation::ActiveOperation;
 use crate::protocol::{Observed, StoreMaintenance};
 use crate::run::reach::Reach;
-use members::{Member, MemberReport};
+use crate::units::bytes;
+use members::Member;
 
-/// Which cluster, and how patient to be.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs defrag -i inventory.yaml --check          each member's size and quota; changes nothing
-  k3sup-rs defrag -i inventory.yaml                  repair a full store, or shrink one that has grown
-  k3sup-rs defrag -i inventory.yaml --yes --output json
-
-Drops the store's history, defragments one member at a time with the leader last, and clears the NOSPACE
-alarm. No key is deleted. It also works while K3s keeps crashing because the store is full.
-
-Ends with 1 when the live data alone fills the quota, and with 6 when it would not be safe.")]
-pub struct Args {
-    #[command(flatten)]
-    target: Target,
-    /// How long to retry each step while a member is unavailable
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-    timeout: u64,
-    /// Go on although a voting member is down
-    #[arg(long)]
-    force: bool,
-    /// Only show the members and what would be done; ends with 7
-    #[arg(long, short = 'C')]
-    check: bool,
-    /// Do not ask
-    #[arg(long, short)]
-    yes: bool,
-    /// Take the lock although another operator holds it
-    #[arg(long)]
-    break_lock: bool,
-    /// How to show it
-    #[arg(long, short, value_enum, default_value_t)]
-    output: Format,
+/// Options for defragmenting.
+#[derive(Clone, Copy, Debug)]
+pub struct DefragRequest {
+    /// The time for which each step is retried while a member is unavailable.
+    pub timeout: Duration,
+    /// Continues although a voting member is down.
+    pub force: bool,
 }
 
-/// Inspects the members, asks, and repairs the store under the cluster's lock.
-pub(super) async fn run(args: Args) -> Result<(), Failure> {
-    let inventory = args.target.read()?;
-    let reach = Reach::new(&inventory, &args.target.asked()?, false, Arc::new(|_, _| {}))
-        .with_binaries(args.target.bin_dir.as_deref());
-    let retry_ms = args.timeout.saturating_mul(1000);
-    let (mut members, mut problems) = members::find(&inventory, &reach, retry_ms).await?;
-    let statuses: Vec<_> = members.iter().map(|member| &member.status).collect();
-    problems.extend(checks::preconditions(&statuses, &problems, args.force)?);
-    for problem in &problems {
-        output::error(&format!("warning: {problem}"));
-    }
-    let was_full = statuses.iter().any(|status| status.is_full);
-    members.sort_by_key(|member| member.status.is_leader);
-    if args.output == Format::Text {
-        output::line(&plan(&members, was_full))?;
-    }
-    let mut repair =
-        Repair { args: &args, distribution: inventory.distribution, members, was_full };
-    let result = if args.check {
-        Err(Failure::new(ExitCode::WouldChange, ""))
-    } else {
-        ask::confirm("Drop the store's history and defragment its members?", args.yes)?;
-        let work = Work::begin("defrag", &args.target.inventory, &inventory, args.break_lock)?;
-        repair.run_locked(work).await
-    };
-    if args.output == Format::Json {
-        let members: Vec<MemberReport<'_>> = repair.members.iter().map(Member::report).collect();
-        output::json(&json!({
-            "check": args.check,
-            "members": members,
-            "was_full": was_full,
-            "alarm_cleared": was_full && result.is_ok(),
-            "problems": problems,
-        }))?;
-    }
-    result
+/// The state of the store before or after defragmenting.
+#[derive(Clone, Debug, Serialize)]
+pub struct DefragReport {
+    /// Whether the operation runs in check mode.
+    pub check: bool,
+    /// The voting members that answer, in the order in which they are defragmented.
+    pub members: Vec<MemberReport>,
+    /// Whether the store had the NOSPACE alarm.
+    pub was_full: bool,
+    /// Whether that alarm was cleared.
+    pub alarm_cleared: bool,
+    /// The reason for each server that is skipped.
+    pub problems: Vec<String>,
 }
 
-fn plan(members: &[Member], is_full: bool) -> String {
-    let mut rows = output::table(["SERVER", "ROLE", "DB SIZE", "IN USE", "QUOTA"]);
-    for Member { server, status, .. } in members {
-        rows.add_row([
-            server.name.clone(),
-            if status.is_leader { "leader" } else { "voter" }.to_owned(),
-            bytes(status.size_bytes),
-            bytes(status.in_use_bytes),
-            status.quota_bytes.map_or_else(|| "-".to_owned(), bytes),
-        ]);
-    }
-    let alarm = if is_full { ", clear the NOSPACE alarm" } else { "" };
-    let table = output::render(&mut rows);
-    format!("{table}\n\nplan: compact, defragment one member at a time in this order{alarm}")
+/// The result of a defragmentation that was started, or checked in check mode.
+#[derive(Debug)]
+pub struct DefragOutcome {
+    /// The state after the last step that succeeded.
+    pub report: DefragReport,
+    /// The error that stopped it, if any.
+    pub result: Result<(), Failure>,
 }
 
-/// A repair under way.
-struct Repair<'a> {
-    args: &'a Args,
-    distribution: Distribution,
+/// A defragmentation whose preconditions hold.
+pub struct Defrag<'a> {
+    context: &'a Context,
+    inventory: Inventory,
+    /// Keeps the connections of the members' sessions open.
+    _reach: Reach,
+    distribution: &'static Descriptor,
+    timeout_ms: u64,
     /// The voting members that answer, in the order in which they are defragmented.
     members: Vec<Member>,
+    problems: Vec<String>,
     was_full: bool,
 }
 
-impl Repair<'_> {
-    async fn run_locked(&mut self, mut work: Work) -> Result<(), Failure> {
+impl<'a> Defrag<'a> {
+    /// Inspects the members and checks that defragmenting is safe. Changes nothing.
+    pub async fn prepare(context: &'a Context, request: DefragRequest) -> Result<Self, Failure> {
+        let inventory = context.inventory()?;
+        let reach = context.connector(&inventory)?;
+        let timeout_ms = u64::try_from(request.timeout.as_millis()).unwrap_or(u64::MAX);
+        let (mut members, mut problems) =
+            members::find(context, &inventory, &reach, timeout_ms).await?;
+        let statuses: Vec<_> = members.iter().map(|member| &member.status).collect();
+        problems.extend(checks::preconditions(&statuses, &problems, request.force)?);
+        for problem in &problems {
+            context.warning(&format!("warning: {problem}"));
+        }
+        let was_full = statuses.iter().any(|status| status.is_full);
+        members.sort_by_key(|member| member.status.is_leader);
+        let distribution = distribution::describe(inventory.distribution);
+        Ok(Self {
+            context,
+            inventory,
+            _reach: reach,
+            distribution,
+            timeout_ms,
+            members,
+            problems,
+            was_full,
+        })
+    }
+
+    /// Returns the current state of the members.
+    pub fn report(&self) -> DefragReport {
+        DefragReport {
+            check: self.context.options.check,
+            members: self.members.iter().map(Member::report).collect(),
+            was_full: self.was_full,
+            alarm_cleared: false,
+            problems: self.problems.clone(),
+        }
+    }
+
+    /// Asks for confirmation, then compacts, defragments and clears the alarm under the cluster's
+    /// lock. Returns an error only if it could not start.
+    pub async fn run(mut self) -> Result<DefragOutcome, Failure> {
+        let options = &self.context.options;
+        let result = if options.check {
+            Err(Failure::new(ExitCode::WouldChange, ""))
+        } else {
+            self.context.confirm("Drop the store's history and defragment its members?")?;
+            let work = ActiveOperation::begin(
+                "defrag",
+                &options.inventory,
+                &self.inventory,
+                options.break_lock,
+            )?;
+            self.run_locked(work).await
+        };
+        let alarm_cleared = self.was_full && result.is_ok();
+        Ok(DefragOutcome { report: DefragReport { alarm_cleared, ..self.report() }, result })
+    }
+
+    async fn run_locked(&mut self, mut work: ActiveOperation) -> Result<(), Failure> {
         let result = async {
             for Member { server, .. } in &mut self.members {
                 let root = server.lab_root.as_deref().unwrap_or_default();
@@ -137,7 +145,7 @@ impl Repair<'_> {
     }
 
     /// Compacts, and waits for every member: space that is not yet free would survive defragmenting.
-    async fn compact(&mut self, work: &mut Work) -> Result<(), Failure> {
+    async fn compact(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
         let revisions = self.members.iter().map(|member| member.status.revision);
         let revision = revisions.max().unwrap_or_default();
         for member in &mut self.members {
@@ -146,10 +154,10 @@ impl Repair<'_> {
         self.progress(&format!("compacted to revision {revision}"))
     }
 
-    async fn defragment(&mut self, work: &mut Work) -> Result<(), Failure> {
+    async fn defragment(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
         // Only after the compaction is it known how large each new database will be.
         for member in &mut self.members {
-            let free_bytes = member.free_bytes().await?;
+            let free_bytes = member.free_bytes(self.distribution.database_dir).await?;
             checks::room(&member.server.name, &member.status, free_bytes)?;
         }
         for done in 0..self.members.len() {
@@ -168,14 +176,14 @@ impl Repair<'_> {
         Ok(())
     }
 
-    async fn clear_alarm(&mut self, work: &mut Work) -> Result<(), Failure> {
+    async fn clear_alarm(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
         // The alarm may also have been raised meanwhile.
         self.was_full |= self.members.iter().any(|member| member.status.is_full);
         for member in &self.members {
             if let Some(warning) =
                 checks::quota(&member.server.name, &member.status, self.distribution)?
             {
-                output::error(&format!("warning: {warning}"));
+                self.context.warning(&format!("warning: {warning}"));
             }
         }
         let Some(member) = self.members.last_mut().filter(|_| self.was_full) else { return Ok(()) };
@@ -183,11 +191,11 @@ impl Repair<'_> {
         cleared.map_err(|failure| checks::explain_failed_write(failure, self.distribution))?;
         self.progress("the NOSPACE alarm is cleared: the store accepts writes again")?;
         // A K3s that was crashing needs one more start, which its service manager makes.
-        let timeout_ms = self.args.timeout.saturating_mul(1000);
+        let (context, timeout_ms) = (self.context, self.timeout_ms);
         let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
             let ready = server.read(server.place.ready_read(timeout_ms)).await;
             if let Ok(Observed::Ready(Err(why))) = ready {
-                output::error(&format!("warning: {} is not ready yet: {why}", server.name));
+                context.warning(&format!("warning: {} is not ready yet: {why}", server.name));
             }
         });
         join_all(waits).await;
@@ -195,9 +203,6 @@ impl Repair<'_> {
     }
 
     fn progress(&self, text: &str) -> Result<(), Failure> {
-        match self.args.output {
-            Format::Text => output::line(&format!("* {text}")),
-            Format::Json => Ok(()),
-        }
+        self.context.progress(&format!("* {text}"))
     }
 }

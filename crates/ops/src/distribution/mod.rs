@@ -5,16 +5,29 @@
 //! which distribution an inventory names.
 
 mod builtin;
+pub(crate) mod credentials;
 mod descriptor;
+pub(crate) mod inspect;
 mod k3s;
 pub(crate) mod snapshots;
+pub(crate) mod templates;
+pub(crate) mod upgrade;
+pub(crate) mod verify;
 
 pub use descriptor::Descriptor;
 
 use crate::cluster::layout::Distribution as DistributionKind;
 
 /// Everything that operations need from a distribution.
-pub(crate) trait Distribution: Sync + snapshots::Snapshots {
+pub(crate) trait Distribution:
+    Sync
+    + snapshots::Snapshots
+    + credentials::Credentials
+    + inspect::Inspect
+    + templates::Templates
+    + upgrade::Upgrade
+    + verify::Verify
+{
     /// Returns the plain facts about this distribution.
     fn descriptor(&self) -> &'static Descriptor;
 }

@@ -1,50 +1,81 @@
-//! What clients write to: a way into the cluster, which each of the two kinds of cluster has of its own.
+//! The clients of the failure drill, which use a cluster as its users do.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::api::Api;
-use super::etcd::Etcd;
+use async_trait::async_trait;
+use futures::future::BoxFuture;
 
-/// A way into the cluster.
-pub(super) enum Door {
-    /// The etcd API of the embedded node.
-    Etcd(Etcd),
-    /// The Kubernetes API of real K3s.
-    Api(Api),
+use crate::cluster::view::ClusterView;
+use crate::error::Failure;
+use crate::inventory::Inventory;
+use crate::run::reach::Reach;
+use crate::verify::{DrillState, Endpoints, MemberHashes};
+
+/// Provides the workload of a drill.
+#[async_trait(?Send)]
+pub(crate) trait Verify {
+    /// Obtains credentials and prepares the cluster for the drill's writes.
+    async fn open_workload(
+        &self,
+        inventory: &Inventory,
+        view: &ClusterView,
+        reach: &Reach,
+    ) -> Result<Box<dyn Workload>, Failure>;
 }
 
-impl Door {
-    /// Writes `key`, once. Whether it was acknowledged: then it is there, now or since an earlier try.
-    pub(super) async fn put(&self, key: &str) -> bool {
-        match self {
-            Self::Etcd(etcd) => etcd.put(key).await,
-            Self::Api(api) => api.put(key).await,
-        }
-    }
+/// Access to a cluster for the duration of a drill.
+#[async_trait(?Send)]
+pub(crate) trait Workload {
+    /// Returns the endpoints that the writers use.
+    fn endpoints(&self) -> &Endpoints;
 
-    /// Between two writes. An object costs an API server more than a key costs a store.
-    pub(super) fn pace(&self) -> Duration {
-        Duration::from_millis(match self {
-            Self::Etcd(_) => 10,
-            Self::Api(_) => 50,
-        })
-    }
+    /// Returns a client of the endpoint at `urls`.
+    fn connect(&self, urls: &[String]) -> Result<Box<dyn StoreClient>, Failure>;
 
-    /// Which of the acknowledged keys are not there or are another's, as the newest state is seen here.
-    pub(super) async fn missing(&self, acknowledged: &[String]) -> Result<Vec<String>, String> {
-        let found = match self {
-            Self::Etcd(etcd) => etcd.all().await?,
-            Self::Api(api) => api.all().await?,
-        };
-        let lost = |key: &&String| found.get(*key) != Some(*key);
-        Ok(acknowledged.iter().filter(lost).cloned().collect())
-    }
+    /// Returns the name and URLs of each endpoint that must have every acknowledged write.
+    fn replicas(&self, view: &ClusterView) -> Vec<(String, Vec<String>)>;
 
-    /// Deletes all that drills wrote, also those that were killed.
-    pub(super) async fn clear(&self) -> Result<(), String> {
-        match self {
-            Self::Etcd(etcd) => etcd.clear().await,
-            Self::Api(api) => api.clear().await,
-        }
-    }
+    /// Describes what remains in the cluster if the drill cannot clean up.
+    fn leftovers(&self) -> String;
+
+    /// Returns a task that records each change of the leader in `state` until the drill is over.
+    async fn watch_leader(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+        state: DrillState,
+    ) -> Result<BoxFuture<'static, ()>, Failure>;
+
+    /// Hashes the data of all members at one revision.
+    async fn compare_members(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+        view: &ClusterView,
+    ) -> Result<Comparison, String>;
+}
+
+/// The result of comparing the members' data.
+pub(crate) enum Comparison {
+    /// All members answered.
+    Done(MemberHashes),
+    /// The members could not be compared, which does not invalidate the drill.
+    Skipped(String),
+}
+
+/// A client of one endpoint.
+#[async_trait]
+pub(crate) trait StoreClient: Send + Sync {
+    /// Tries once to write `key` with itself as the value. Returns whether it was acknowledged.
+    async fn put(&self, key: &str) -> bool;
+
+    /// Returns the pause between two writes.
+    fn write_interval(&self) -> Duration;
+
+    /// Returns all keys that drills wrote and their values, using linearizable reads.
+    async fn all(&self) -> Result<BTreeMap<String, String>, String>;
+
+    /// Deletes everything that drills wrote, including drills that were killed.
+    async fn clear(&self) -> Result<(), String>;
 }

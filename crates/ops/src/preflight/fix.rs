@@ -1,21 +1,20 @@
 //! What `k3sup-rs preflight --fix` mends: the memory control group that the kernel of a Raspberry Pi keeps
 //! off. It takes a word on the kernel's command line, and a restart of the machine.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::{ask, output, target};
 use crate::cluster::checks::Finding;
 use crate::cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Host, Inventory};
-use crate::ops::operation::ActiveOperation as Work;
+use crate::operation::ActiveOperation;
 use crate::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
 use crate::remote::{RemoteError, Session};
 use crate::run::reach::Reach;
+use crate::{Context, server};
 
 /// How long a machine may take to come back.
 const RESTART_TIME: Duration = Duration::from_secs(600);
@@ -34,11 +33,10 @@ const ORDER_TIMEOUT_MS: u64 = 30_000;
 /// # Errors
 /// A host that could not be mended, or did not come back; or nobody agreed.
 pub(super) async fn fix(
+    context: &Context,
     inventory: &Inventory,
-    path: &Path,
     reach: &Reach,
     findings: &[Finding],
-    yes: bool,
 ) -> Result<bool, Failure> {
     let named = findings.iter().filter(|found| found.fixable).filter_map(|found| {
         let name = found.host.as_deref()?;
@@ -46,19 +44,20 @@ pub(super) async fn fix(
     });
     let hosts: Vec<&Host> = named.collect();
     if hosts.is_empty() {
-        output::error("note: there is nothing that --fix could mend");
+        context.warning("note: there is nothing that --fix could mend");
         return Ok(false);
     }
     let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
     let names = names.join(", ");
-    ask::confirm(&format!("Turn the memory control group on and restart {names}?"), yes)?;
-    let mut work = Work::begin("preflight --fix", path, inventory, false)?;
+    context.confirm(&format!("Turn the memory control group on and restart {names}?"))?;
+    let mut work =
+        ActiveOperation::begin("preflight --fix", &context.options.inventory, inventory, false)?;
     // No kubelet runs without it, so nobody misses them.
     let done = join_all(hosts.iter().map(|host| restarted_with_memory(reach, host))).await;
     let mut failed = Vec::new();
     for (host, done) in hosts.iter().zip(done) {
         match &done {
-            Ok(told) => output::error(&format!("{}: {told}", host.name)),
+            Ok(told) => context.warning(&format!("{}: {told}", host.name)),
             Err(why) => failed.push(format!("{}: {why}", host.name)),
         }
         work.note(&host.name, "the memory control group", done.map(Some));
@@ -72,7 +71,7 @@ pub(super) async fn fix(
 
 /// Turns the memory control group of one machine on; says what was done.
 async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, String> {
-    let mut session = target::session(reach, host).await.map_err(|failure| failure.message)?;
+    let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
     let (path, mode, text) = command_line(session.as_mut()).await?;
     if let Some(wanted) = with_memory_control_group(&text) {
         // The partition is FAT, which knows no second names for a file: the old text is written again.
@@ -85,7 +84,7 @@ async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, Str
     let end = Instant::now() + RESTART_TIME;
     loop {
         tokio::time::sleep(PAUSE).await;
-        if let Ok(mut session) = target::session(reach, host).await
+        if let Ok(mut session) = server::session(reach, host).await
             && boot(session.as_mut()).await.is_ok_and(|now| now != before)
         {
             return Ok(format!("restarted with the memory control group by {path}"));

@@ -1,154 +1,89 @@
-//! `k3sup-rs preflight`: looks at all hosts before anything is changed on any. And what it shares with
-//! `doctor`: to look, to show, and to end.
+//! Checks hosts before anything is changed on them, and diagnoses running clusters.
 
-use std::io::IsTerminal as _;
-use std::path::Path;
+mod fix;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use serde::Serialize;
-
-use super::output::{self, Format};
-use super::target::Target;
-use super::{clusters, fix, leaving, playbook};
-use crate::cluster::checks::{Check, Finding, Severity, exit_code, refusal};
-use crate::cluster::layout::Distribution;
-use crate::cluster::rolling::skew;
+use crate::cluster::checks::{Check, Finding, refusal};
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
 use crate::remote::Progress;
-use crate::report;
-use crate::report::style::Style;
 use crate::run::event::{Event, EventSink};
 use crate::run::reach::{Reach, fleet};
-use crate::run::{Job, Library, Options, Purpose, examine, k3s_versions};
+use crate::run::{Job, Library, Options, Purpose, examine};
+use crate::{Context, cluster_state, journal};
 
-/// Which hosts, and how to show what was found.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs preflight -i inventory.yaml                  a table: hosts and checks
-  k3sup-rs preflight -i inventory.yaml | grep fsync     a line for each host and check
-  k3sup-rs preflight -i inventory.yaml --limit agent3   only this host, and what concerns all
-  k3sup-rs preflight -i inventory.yaml --output json    for programs
-  k3sup-rs preflight -i inventory.yaml --fix            mends what it can, then looks again
-
-Looks and, without --fix, changes nothing that stays: a small file is written and removed to see how fast a
-disk is, and ports are listened on for a moment so that the other hosts can try them. --fix turns the memory
-control group of a Raspberry Pi on, without which K3s does not start, and restarts the machine.
-docs/preflight.md has all checks with their thresholds. `up` does the same for hosts that have no data yet.
-
-Ends with 0 when a cluster can come up, 2 when a host is not fit, 4 when one cannot be reached, 5 when
-settings differ, 6 when it would be refused: see docs/exit-codes.md.")]
-pub struct Args {
-    #[command(flatten)]
-    target: Target,
-    /// Only these hosts: a pattern such as `agents`, `server1,server2` or `all:!agent3`
-    #[arg(long, short)]
-    limit: Option<String>,
-    /// End well in spite of what `up --force` would go past
-    #[arg(long)]
-    force: bool,
-    /// Mend what can be mended from here, then look again; asks before it restarts a machine
-    #[arg(long)]
-    fix: bool,
-    /// Do not ask
-    #[arg(long, short, requires = "fix")]
-    yes: bool,
-    /// How to show it
-    #[arg(long, short, value_enum, default_value_t)]
-    output: Format,
+/// Options for the preflight checks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PreflightRequest {
+    /// Fixes what can be fixed, after confirmation, and then checks again.
+    pub fix: bool,
 }
 
-/// Looks and shows.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    let (limit, path) = (args.limit.as_deref(), &args.target.inventory);
-    let (inventory, reach) = open(&args.target, Purpose::Preflight)?;
-    let looked = || look_at(&inventory, path, limit, &reach, Purpose::Preflight);
-    let mut findings = looked().await?;
-    if args.fix && fix::fix(&inventory, path, &reach, &findings, args.yes).await? {
-        findings = looked().await?;
-    }
-    match args.output {
-        Format::Json => json(&findings, args.force)?,
-        Format::Text => {
-            let style = Style { colour: output::paints(&std::io::stdout()) };
-            let text = if std::io::stdout().is_terminal() {
-                report::checks::table(&findings, style)
-            } else {
-                report::checks::lines(&findings)
-            };
-            output::line(&text)?;
-            let wrong = report::checks::wrong(&findings, style);
-            if !wrong.is_empty() {
-                output::line(&format!("\n{wrong}"))?;
-            }
-        }
-    }
-    let stopping: Vec<&Finding> =
-        findings.iter().filter(|finding| finding.stops(args.force)).collect();
-    if stopping.is_empty() {
-        return Ok(());
-    }
-    let message = format!("{} would stop `up`", report::checks::count(stopping.len(), "finding"));
-    let mut failure = Failure::new(exit_code(&stopping), message)
-        .hint("nothing was changed on any host; mend what is named above and look again");
-    if stopping.iter().all(|finding| finding.forceable) {
-        failure = failure.hint("`up --force` goes on all the same");
-    }
-    Err(failure)
-}
-
-/// Looks at all hosts of the inventory, or at those that `limit` leaves.
-pub(super) async fn look(
-    target: &Target,
-    limit: Option<&str>,
-    purpose: Purpose,
+/// Checks whether a cluster can be brought up on the hosts.
+pub async fn preflight(
+    context: &Context,
+    request: PreflightRequest,
 ) -> Result<Vec<Finding>, Failure> {
-    let (inventory, reach) = open(target, purpose)?;
-    look_at(&inventory, &target.inventory, limit, &reach, purpose).await
+    let (inventory, reach) = open(context, Purpose::Preflight)?;
+    let limit = context.options.limit.as_deref();
+    let check = || run_checks(context, &inventory, limit, &reach, Purpose::Preflight);
+    let findings = check().await?;
+    if request.fix && fix::fix(context, &inventory, &reach, &findings).await? {
+        return check().await;
+    }
+    Ok(findings)
+}
+
+/// Runs the preflight checks and the checks of a running cluster.
+pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
+    let (inventory, reach) = open(context, Purpose::Doctor)?;
+    run_checks(context, &inventory, context.options.limit.as_deref(), &reach, Purpose::Doctor).await
 }
 
 /// The inventory, and the way to its hosts.
-pub(super) fn open(target: &Target, purpose: Purpose) -> Result<(Inventory, Reach), Failure> {
-    let inventory = target.read()?;
+pub(crate) fn open(context: &Context, purpose: Purpose) -> Result<(Inventory, Reach), Failure> {
+    let inventory = context.inventory()?;
     if inventory.servers().next().is_none() {
         return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
     }
-    let told = |host: &str, progress: Progress| {
+    let observer = context.clone();
+    let told = move |host: &str, progress: Progress| {
         if let Progress::Warning(message) = progress {
-            output::error(&format!("warning: {host}: {message}"));
+            observer.warning(&format!("warning: {host}: {message}"));
         }
     };
     // A cluster that is to come up on a lab has no hosts before somebody starts them.
     let starts = purpose == Purpose::Preflight;
-    let reach = Reach::new(&inventory, &target.asked()?, starts, Arc::new(told))
-        .with_binaries(target.bin_dir.as_deref());
+    let reach = Reach::new(&inventory, &context.login()?, starts, Arc::new(told))
+        .with_binaries(context.options.bin_dir.as_deref());
     Ok((inventory, reach))
 }
 
-/// Looks at the hosts of `inventory`, whose file is at `path`.
-async fn look_at(
+/// Looks at the hosts of `inventory`.
+async fn run_checks(
+    context: &Context,
     inventory: &Inventory,
-    path: &Path,
     limit: Option<&str>,
     reach: &Reach,
     purpose: Purpose,
 ) -> Result<Vec<Finding>, Failure> {
-    let job = job(inventory, limit, reach)?;
-    let path = path.to_string_lossy();
-    let (_, findings) = examine(job, purpose, &shell_words::quote(&path), &mut Quiet).await?;
+    let job = read_only_job(inventory, limit, reach)?;
+    let path = context.options.inventory.to_string_lossy();
+    let (_, findings) =
+        examine(job, purpose, &shell_words::quote(&path), &mut WarningSink(context)).await?;
     Ok(findings)
 }
 
 /// A job that only looks.
-fn job<'a>(
+pub(crate) fn read_only_job<'a>(
     inventory: &Inventory,
     limit: Option<&str>,
     reach: &'a Reach,
 ) -> Result<Job<'a>, Failure> {
-    let token = clusters::known_token(inventory)?.unwrap_or_default();
-    let (id, stamp) = playbook::run_id();
+    let token = cluster_state::known_token(inventory)?.unwrap_or_default();
+    let (id, stamp) = journal::new_run_id();
     Ok(Job {
         playbook: "",
         library: Library::built_in(),
@@ -162,32 +97,19 @@ fn job<'a>(
     })
 }
 
-/// Whether the K3s that the inventory names may follow the one that runs, asked before a node leaves.
-///
-/// # Errors
-/// It may not.
-pub(super) async fn versions(inventory: &Inventory, reach: &Reach) -> Result<(), Failure> {
-    if inventory.distribution != Distribution::K3s {
-        return Ok(());
-    }
-    let (store, nodes) = k3s_versions(job(inventory, None, reach)?, &mut Quiet).await?;
-    skew::judge(store, &nodes)
-        .map_err(|finding| leaving::refused(&finding).hint("nothing was changed"))
-}
-
 /// Looks whether a node can come up on the host called `name`, before it takes a place in a cluster
 /// that lives.
 ///
 /// # Errors
 /// What would stop it.
-pub(super) async fn fit(
+pub(crate) async fn check_joining_host(
+    context: &Context,
     inventory: &Inventory,
-    path: &Path,
     reach: &Reach,
     name: &str,
     force: bool,
 ) -> Result<(), Failure> {
-    let findings = look_at(inventory, path, None, reach, Purpose::Preflight).await?;
+    let findings = run_checks(context, inventory, None, reach, Purpose::Preflight).await?;
     // Which data it has is judged when it joins; and what is wrong with the others is no reason.
     let counts = |found: &&Finding| {
         found.host.as_deref() == Some(name) && !matches!(found.check, Check::Reach | Check::Data)
@@ -198,31 +120,12 @@ pub(super) async fn fit(
 }
 
 /// What happens on the way is in the findings; only warnings are told at once.
-struct Quiet;
+pub(crate) struct WarningSink<'a>(pub(crate) &'a Context);
 
-impl EventSink for Quiet {
+impl EventSink for WarningSink<'_> {
     fn event(&mut self, event: &Event) {
         if let Event::Warning { message } = event {
-            output::error(&format!("warning: {message}"));
+            self.0.warning(&format!("warning: {message}"));
         }
     }
-}
-
-/// What programs read.
-#[derive(Serialize)]
-struct Report<'a> {
-    /// Nothing stops a run.
-    ok: bool,
-    findings: &'a [Finding],
-}
-
-/// Prints the findings for programs.
-pub(super) fn json(findings: &[Finding], force: bool) -> Result<(), Failure> {
-    let ok = !findings.iter().any(|finding| finding.stops(force));
-    output::json(&Report { ok, findings })
-}
-
-/// The worst that was found.
-pub(super) fn worst(findings: &[Finding]) -> Severity {
-    findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Good)
 }

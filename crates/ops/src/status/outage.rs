@@ -3,11 +3,12 @@
 use futures::future::join_all;
 
 use crate::cluster::k3s::log::{failure_message, is_store_full};
+use crate::distribution;
 use crate::error::Failure;
 use crate::inventory::{Host, Inventory};
-use crate::ops::server::ServerSession;
-use crate::protocol::{Measure, Measured};
+use crate::protocol::Measured;
 use crate::run::reach::Reach;
+use crate::server::ServerSession;
 
 /// The state of a server whose node does not answer.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,9 +52,10 @@ async fn state_of(
     if !server.is_running().await? {
         return Ok(ServerState::Stopped);
     }
-    let (service, is_k3s) = (server.place.layout.service.clone(), server.place.k3s.is_some());
+    let service = server.place.layout.service.clone();
+    let request = distribution::select(inventory.distribution).log_request(service);
     // The log only refines the answer, so a failure to read it is not reported.
-    let Ok(Measured::Log(log)) = server.measure(Measure::NodeLog { service, is_k3s }).await else {
+    let Ok(Measured::Log(log)) = server.measure(request).await else {
         return Ok(ServerState::Starting);
     };
     if is_store_full(&log) {

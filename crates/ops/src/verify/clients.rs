@@ -8,18 +8,19 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use super::door::Door;
-use super::ways::Ways;
+use super::Drill;
 use crate::cluster::drill::Seen;
+use crate::distribution::verify::StoreClient;
 use crate::error::Failure;
+use crate::journal;
 
 /// After a try that failed.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// What all that goes on during a drill has in common.
 #[derive(Clone)]
-pub(super) struct Course {
-    begun: Instant,
+pub(crate) struct DrillState {
+    started_at: Instant,
     over: Arc<AtomicBool>,
     leaders: Arc<Mutex<Leaders>>,
 }
@@ -33,44 +34,44 @@ struct Leaders {
     seen: Vec<(u64, String)>,
 }
 
-impl Course {
+impl DrillState {
     /// Begins now.
-    pub(super) fn begin() -> Self {
-        Self { begun: Instant::now(), over: Arc::default(), leaders: Arc::default() }
+    fn start() -> Self {
+        Self { started_at: Instant::now(), over: Arc::default(), leaders: Arc::default() }
     }
 
     /// Milliseconds since it began.
-    fn since(&self) -> u64 {
-        u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX)
+    pub(super) fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Whether it has ended.
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
     /// Takes in who leads. Who is behind tells of an older term.
-    pub(super) fn leads(&self, term: u64, leader: String) {
+    pub(crate) fn record_leader(&self, term: u64, leader: String) {
         let mut leaders = self.leaders.lock();
         if term < leaders.term {
             return;
         }
         leaders.term = term;
         if leaders.seen.last().is_none_or(|(_, known)| *known != leader) {
-            leaders.seen.push((self.since(), leader));
+            leaders.seen.push((self.elapsed_ms(), leader));
         }
     }
 }
 
 /// The clients of a drill.
 pub(super) struct Clients {
-    course: Course,
+    state: DrillState,
     writers: Vec<JoinHandle<(Seen, Vec<String>)>>,
     watcher: JoinHandle<()>,
 }
 
 /// What they saw.
-pub(super) struct Told {
+pub(super) struct WriteLog {
     /// By client.
     pub(super) seen: Vec<Seen>,
     /// Keys that were acknowledged; the value is the key.
@@ -80,69 +81,70 @@ pub(super) struct Told {
 }
 
 impl Clients {
-    /// Starts all that [`Ways::of_clients`] has ways for. `watcher` notes who leads.
-    pub(super) fn begin(
-        course: Course,
-        run: &str,
-        ways: &Ways,
-        watcher: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<Self, Failure> {
-        let writers =
-            ways.of_clients()?.into_iter().enumerate().map(|(number, (doors, balanced))| {
-                let prefix = format!("{run}-{number}-");
-                let seen = Seen { balanced, ..Seen::default() };
-                tokio::spawn(write(doors, prefix, seen, course.clone()))
-            });
+    /// Starts the writers and the task that watches the leader.
+    pub(super) async fn start(drill: &Drill<'_>) -> Result<Self, Failure> {
+        let (state, run) = (DrillState::start(), journal::now_unix_s());
+        let workload = drill.workload;
+        let watcher = workload.watch_leader(drill.inventory, drill.reach, state.clone()).await?;
+        let mut routes = Vec::new();
+        for route in workload.endpoints().routes() {
+            let clients = route.targets.iter().map(|urls| workload.connect(urls));
+            routes.push((clients.collect::<Result<Vec<_>, _>>()?, route.is_balanced));
+        }
+        let writers = routes.into_iter().enumerate().map(|(number, (clients, balanced))| {
+            let seen = Seen { balanced, ..Seen::default() };
+            tokio::spawn(write(clients, format!("{run}-{number}-"), seen, state.clone()))
+        });
         let writers = writers.collect();
-        Ok(Self { course, writers, watcher: tokio::spawn(watcher) })
+        Ok(Self { state, writers, watcher: tokio::spawn(watcher) })
     }
 
-    /// When the drill began.
-    pub(super) fn begun(&self) -> Instant {
-        self.course.begun
+    /// Returns the state that the clients share.
+    pub(super) fn state(&self) -> &DrillState {
+        &self.state
     }
 
     /// Ends them.
-    pub(super) async fn end(self) -> Told {
-        self.course.over.store(true, Ordering::Relaxed);
+    pub(super) async fn stop(self) -> WriteLog {
+        self.state.over.store(true, Ordering::Relaxed);
         self.watcher.abort();
-        let leaders = self.course.leaders.lock().seen.clone();
-        let mut told = Told { seen: Vec::new(), acknowledged: Vec::new(), leaders };
+        let leaders = self.state.leaders.lock().seen.clone();
+        let mut writes = WriteLog { seen: Vec::new(), acknowledged: Vec::new(), leaders };
         for writer in self.writers {
             let (seen, keys) = writer.await.unwrap_or_default();
-            told.seen.push(seen);
-            told.acknowledged.extend(keys);
+            writes.seen.push(seen);
+            writes.acknowledged.extend(keys);
         }
-        told
+        writes
     }
 }
 
-/// Writes one key after another, each until it is acknowledged, at one door until that fails.
+/// Writes one key after another, each until it is acknowledged, through one endpoint until that fails.
 async fn write(
-    doors: Vec<Door>,
+    clients: Vec<Box<dyn StoreClient>>,
     prefix: String,
     mut seen: Seen,
-    course: Course,
+    state: DrillState,
 ) -> (Seen, Vec<String>) {
     let mut keys = Vec::new();
-    let mut others = doors.iter().cycle();
-    let Some(mut door) = others.next() else { return (seen, keys) };
+    let mut others = clients.iter().cycle();
+    let Some(mut client) = others.next() else { return (seen, keys) };
     for number in 0_u64.. {
         let key = format!("{prefix}{number:010}");
         loop {
-            if course.is_over() {
+            if state.is_over() {
                 return (seen, keys);
             }
-            if door.put(&key).await {
+            if client.put(&key).await {
                 break;
             }
-            seen.failed_ms.push(course.since());
-            door = others.next().unwrap_or(door);
+            seen.failed_ms.push(state.elapsed_ms());
+            client = others.next().unwrap_or(client);
             tokio::time::sleep(PAUSE).await;
         }
-        seen.acknowledged_ms.push(course.since());
+        seen.acknowledged_ms.push(state.elapsed_ms());
         keys.push(key);
-        tokio::time::sleep(door.pace()).await;
+        tokio::time::sleep(client.write_interval()).await;
     }
     (seen, keys)
 }
@@ -153,11 +155,11 @@ mod tests {
 
     #[test]
     fn who_is_behind_does_not_say_who_leads() {
-        let course = Course::begin();
+        let state = DrillState::start();
         for (term, leader) in [(2, "a"), (2, "a"), (3, "b"), (2, "a"), (3, "b"), (4, "a")] {
-            course.leads(term, leader.to_owned());
+            state.record_leader(term, leader.to_owned());
         }
-        let seen = course.leaders.lock().seen.clone();
+        let seen = state.leaders.lock().seen.clone();
         let names: Vec<&str> = seen.iter().map(|(_, name)| name.as_str()).collect();
         assert_eq!(names, ["a", "b", "a"]);
     }

@@ -1,176 +1,174 @@
-//! `k3sup-rs verify`: the failure drill. Servers are stopped and killed one at a time while clients
-//! write; what they saw is measured, and that no acknowledged write was lost is proven.
+//! The failure drill: stops and kills servers one at a time while clients write, measures the
+//! outages, and proves that no acknowledged write was lost.
 
-pub(super) mod api;
 mod clients;
-mod door;
-mod etcd;
-mod k3s;
-mod marks;
+mod endpoints;
+mod timeline;
 mod verdict;
-mod ways;
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::output;
-use super::playbook::{self, Purpose, RunArgs};
-use super::{ask, kubeconfig, target};
-use crate::cluster::layout::Distribution;
-use crate::cluster::quorum;
+pub(crate) use clients::DrillState;
+pub(crate) use endpoints::Endpoints;
+pub use verdict::{DRILL_FILE, MemberHashes, Verdict};
+
 use crate::cluster::view::ClusterView;
+use crate::cluster::{drill, quorum};
+use crate::distribution::verify::Workload;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::{Connection, Host, Inventory};
-use crate::run::event::Event;
-use crate::run::reach::{Asked, Reach};
+use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::run::reach::Reach;
 use crate::template::Var;
-use clients::{Clients, Course};
-use door::Door;
-use ways::Ways;
+use crate::{Context, distribution, server};
+use clients::Clients;
+use timeline::{Recorder, Timeline};
 
-/// What to try.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  k3sup-rs verify -i inventories/lab.yaml                 every server is stopped and killed in turn, the leader last
-  k3sup-rs verify -i inventories/lab.yaml --quorum-loss   too many are stopped at once: nothing is written, nothing is lost
-  k3sup-rs verify -i inventory.yaml --check               in which order
-  k3sup-rs verify -i inventory.yaml --seconds 30          each failure lasts half a minute
-
-Of two or more load balancers each is stopped, too. It asks, except in a lab: an inventory whose hosts all have
-`ansible_connection: lab` or the variable `lab: true`. This machine must reach port 2379 of the servers, or with
-`distribution: k3s` their API, through which objects are written into the namespace k3sup-verify. What was stopped is
-started again, also after Ctrl-C and after a failure; after a kill, run this again, or `up`.")]
-pub struct Args {
-    /// How to run
-    #[command(flatten)]
-    run: RunArgs,
-    /// Stop so many servers at once that the rest is no quorum, in the place of the other failures
-    #[arg(long)]
-    quorum_loss: bool,
-    /// How long each failure lasts, in seconds
-    #[arg(long, default_value_t = 5, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
-    seconds: u64,
+/// The failures to inject.
+#[derive(Clone, Copy, Debug)]
+pub struct VerifyRequest {
+    /// Stops enough servers at once to lose the quorum, instead of the other failures.
+    pub quorum_loss: bool,
+    /// The duration of each failure, in seconds.
+    pub seconds: u64,
 }
 
-/// Asks, drills, puts back, and judges.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    if args.run.limit.is_some() || !args.run.tags.is_empty() {
-        let message = "--limit and --tags make no sense here: a drill is about the whole cluster";
-        return Err(Failure::new(ExitCode::BadInput, message));
+impl VerifyRequest {
+    fn playbook(self) -> PlaybookRun<'static> {
+        if self.quorum_loss {
+            PlaybookRun::new("verify-quorum.yml", Purpose::LoseQuorum)
+        } else {
+            PlaybookRun::new("verify.yml", Purpose::Tend)
+        }
     }
-    let inventory = args.run.cluster()?;
-    let servers: Vec<String> = inventory.servers().map(|host| host.name.clone()).collect();
-    let too_many = (servers.len() + 1).saturating_sub(quorum::quorum(servers.len()));
-    let stopped: Vec<&String> = servers.iter().take(too_many).collect();
-    let vars = serde_json::json!({ "verify_seconds": args.seconds, "verify_stopped": stopped });
-    args.run.extra_vars.push(vars.to_string());
-    let inventory = args.run.cluster()?;
-    let (playbook, purpose) = if args.quorum_loss {
-        ("verify-quorum.yml", Purpose::LoseQuorum)
-    } else {
-        ("verify.yml", Purpose::Tend)
-    };
-    if args.run.check {
-        let finished = playbook::run(&args.run, playbook, purpose).await?;
-        return playbook::ended(&finished.summary, true);
+}
+
+/// The result of a drill whose writes could be checked.
+#[derive(Debug)]
+pub struct VerifyOutcome {
+    /// The measurements.
+    pub verdict: Verdict,
+    /// The result of the playbook. The verdict is valid even if it failed or was interrupted.
+    pub playbook: Result<(), Failure>,
+}
+
+impl VerifyOutcome {
+    /// Returns an error if the cluster failed the drill, or else if the playbook failed.
+    pub fn into_result(self) -> Result<(), Failure> {
+        match self.verdict.violation() {
+            Some(violation) => Err(Failure::new(ExitCode::Error, violation).hint(
+                "keep the data directories as they are, and the journal: k3sup-rs runs show last",
+            )),
+            None => self.playbook,
+        }
     }
-    consent(&args, &inventory)?;
-    let mut asked = Some(args.run.passwords.ask()?);
-    let reach = reach(&args.run, &inventory, asked.as_ref());
-    let view = look(&args.run, &inventory, &reach).await?;
-    let ways = find(&inventory, &view, &reach).await?;
-    ways.prepare().await?;
-    let drill = Drill { inventory: &inventory, reach: &reach, ways: &ways };
-    let clients = drill.begin().await?;
-    let (marks, begun) = (Arc::new(Mutex::new(Vec::new())), clients.begun());
-    let noted = Arc::clone(&marks);
-    let watch = Arc::new(move |event: &Event| marks::note(&mut noted.lock(), begun, event));
-    let ran =
-        playbook::run_watched(&args.run, inventory.clone(), &mut asked, playbook, purpose, watch)
-            .await
-            .and_then(|finished| playbook::ended(&finished.summary, false));
-    if ran.is_err() {
-        marks::mend(&mut marks.lock(), begun);
-        put_back(&args.run, &inventory, &mut asked).await;
+}
+
+/// Runs the drill and stores its verdict with the cluster's state. Returns `None` in check mode.
+pub async fn verify(
+    context: &Context,
+    request: VerifyRequest,
+) -> Result<Option<VerifyOutcome>, Failure> {
+    let context = &with_drill_vars(context, request)?;
+    let inventory = context.inventory()?;
+    if context.options.check {
+        return request.playbook().run_to_success(context).await.map(|_| None);
     }
-    let told = clients.end().await;
-    let failures = marks::failures(&marks.lock());
-    let judged = match look(&args.run, &inventory, &reach).await {
-        Ok(view) => verdict::judge(&drill, &view, &failures, told).await,
-        Err(failure) => Err(failure),
-    };
-    match (ran, judged) {
-        // What was measured until then counts all the same; lost writes are worse than an interruption.
-        (ran, Ok(verdict)) => verdict::report(&args, &verdict).and(ran),
-        (Ok(()), Err(failure)) => Err(failure),
-        (Err(failure), Err(unknown)) => {
+    confirm_unless_lab(context, request, &inventory)?;
+    let reach = context.connector(&inventory)?;
+    let view = current_view(context, &inventory, &reach).await?;
+    let workload = distribution::select(inventory.distribution)
+        .open_workload(&inventory, &view, &reach)
+        .await?;
+    let drill =
+        Drill { context, inventory: &inventory, reach: &reach, workload: workload.as_ref() };
+
+    let clients = Clients::start(&drill).await?;
+    let (playbook, failures) = drill.inject_failures(request, clients.state()).await;
+    let writes = clients.stop().await;
+
+    match (verdict::judge(&drill, &failures, writes).await, playbook) {
+        (Ok(verdict), playbook) => {
+            verdict.store().map(|()| Some(VerifyOutcome { verdict, playbook }))
+        }
+        (Err(failure), Ok(())) => Err(failure),
+        (Err(unknown), Err(failure)) => {
             Err(failure.hint(format!("whether writes were lost is not known: {}", unknown.message)))
         }
     }
 }
 
-/// What a drill is about.
+/// Validates the options, and returns a context with the variables that the playbooks read.
+fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context, Failure> {
+    if context.options.limit.is_some() || !context.options.tags.is_empty() {
+        let message = "--limit and --tags make no sense here: a drill is about the whole cluster";
+        return Err(Failure::new(ExitCode::BadInput, message));
+    }
+    let inventory = context.inventory()?;
+    let servers: Vec<String> = inventory.servers().map(|host| host.name.clone()).collect();
+    let too_many = (servers.len() + 1).saturating_sub(quorum::quorum(servers.len()));
+    let stopped: Vec<&String> = servers.iter().take(too_many).collect();
+    let vars = serde_json::json!({ "verify_seconds": request.seconds, "verify_stopped": stopped });
+    Ok(context.with_options(|options| options.extra_vars.push(vars.to_string())))
+}
+
+/// A drill in progress.
 struct Drill<'a> {
+    context: &'a Context,
     inventory: &'a Inventory,
     reach: &'a Reach,
-    ways: &'a Ways,
+    workload: &'a dyn Workload,
 }
 
 impl Drill<'_> {
-    /// Starts the clients.
-    async fn begin(&self) -> Result<Clients, Failure> {
-        let (course, run) = (Course::begin(), target::now_unix_s().to_string());
-        if self.inventory.distribution == Distribution::K3s {
-            let servers = k3s::connect(self.inventory, self.reach).await;
-            let servers = servers.map_err(|why| Failure::new(ExitCode::Unreachable, why))?;
-            let watcher = k3s::watch_leader(servers, course.clone());
-            return Clients::begin(course, &run, self.ways, watcher);
+    /// Runs the playbook, and starts what it stopped if it fails. Returns its result and the
+    /// failures that it injected.
+    async fn inject_failures(
+        &self,
+        request: VerifyRequest,
+        state: &DrillState,
+    ) -> (Result<(), Failure>, Vec<drill::Failure>) {
+        let recorder = Recorder { timeline: Timeline::default(), state: state.clone() };
+        let recorder = Arc::new(Mutex::new(recorder));
+        let run = request.playbook().on(self.inventory.clone()).with_listener(recorder.clone());
+        let result = run.run_to_success(self.context).await.map(drop);
+        if result.is_err() {
+            recorder.lock().timeline.recovery_started(state.elapsed_ms());
+            self.start_stopped_services().await;
         }
-        let members = self.ways.servers()?.into_iter().filter_map(|(_, door)| match door {
-            Door::Etcd(etcd) => Some(etcd),
-            Door::Api(_) => None,
-        });
-        let watcher = etcd::watch_leader(members.collect(), course.clone());
-        Clients::begin(course, &run, self.ways, watcher)
+        let failures = recorder.lock().timeline.failures().to_vec();
+        (result, failures)
+    }
+
+    async fn start_stopped_services(&self) {
+        let context = self.context.step(None);
+        context.warning("what was stopped is started again");
+        let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
+        if let Err(failure) = run.run_to_success(&context).await {
+            let inventory = context.options.inventory.display();
+            context
+                .warning(&format!("{failure}\nhint: start the rest: k3sup-rs up -i {inventory}"));
+        }
     }
 }
 
-/// The way to the hosts.
-fn reach(args: &RunArgs, inventory: &Inventory, asked: Option<&Asked>) -> Reach {
-    let asked = asked.cloned().unwrap_or_default();
-    Reach::new(inventory, &asked, false, Arc::new(|_, _| {})).with_binaries(args.bin_dir.as_deref())
-}
-
-/// Where the clients come in.
-async fn find(inventory: &Inventory, view: &ClusterView, reach: &Reach) -> Result<Ways, Failure> {
-    if inventory.distribution == Distribution::Embedded {
-        return Ways::of_etcd(inventory, view);
-    }
-    if view.members.is_empty() {
-        let message = "the servers are no members of an etcd of their own: their data is elsewhere";
-        return Err(Failure::new(ExitCode::Refused, message)
-            .hint("the drill is about K3s's embedded etcd; nothing was stopped"));
-    }
-    let config = kubeconfig::fetch(inventory, reach, &inventory.cluster_name, None).await?;
-    Ways::of_api(inventory, view, &config)
-}
-
-/// The cluster now.
-async fn look(
-    args: &RunArgs,
+async fn current_view(
+    context: &Context,
     inventory: &Inventory,
     reach: &Reach,
 ) -> Result<ClusterView, Failure> {
-    let answering = target::view_of_any(inventory, reach).await;
-    answering.map(|answering| answering.view).map_err(|failure| {
-        failure.hint(format!("start it: k3sup-rs up -i {}", args.inventory.display()))
+    server::find_active(inventory, reach).await.map(|server| server.view).map_err(|failure| {
+        failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
     })
 }
 
-/// Nobody is surprised: on a cluster that is no lab a person is asked.
-fn consent(args: &Args, inventory: &Inventory) -> Result<(), Failure> {
+fn confirm_unless_lab(
+    context: &Context,
+    request: VerifyRequest,
+    inventory: &Inventory,
+) -> Result<(), Failure> {
     let marked = |host: &Host| {
         let said = matches!(host.vars.get("lab"), Some(Var::Plain(value) | Var::Template(value)) if *value == true);
         said || matches!(host.connection(), Connection::Lab { .. })
@@ -178,22 +176,11 @@ fn consent(args: &Args, inventory: &Inventory) -> Result<(), Failure> {
     if inventory.hosts.iter().all(marked) {
         return Ok(());
     }
-    let what = if args.quorum_loss {
+    let what = if request.quorum_loss {
         "Take the QUORUM away from"
     } else {
         "Stop and KILL every server in turn, and stop load balancers, of"
     };
     let name = &inventory.cluster_name;
-    ask::confirm(&format!("{what} the cluster {name}, which is not marked as a lab?"), args.run.yes)
-}
-
-/// Starts what was stopped. Says what to do when that fails, too.
-async fn put_back(args: &RunArgs, inventory: &Inventory, asked: &mut Option<Asked>) {
-    output::error("what was stopped is started again");
-    let (args, inventory) = (args.part(None), inventory.clone());
-    let ran = playbook::run_on(&args, inventory, asked, "verify-restore.yml", Purpose::Tend).await;
-    if let Err(failure) = ran.and_then(|finished| playbook::ended(&finished.summary, false)) {
-        let inventory = args.inventory.display();
-        output::error(&format!("{failure}\nhint: start the rest: k3sup-rs up -i {inventory}"));
-    }
+    context.confirm(&format!("{what} the cluster {name}, which is not marked as a lab?"))
 }

@@ -1,139 +1,186 @@
-//! The moments of a run at which failures begin and end. They are known by the names of plays and
-//! tasks in `playbooks/verify*.yml`. Pure.
+//! Derives the start and the end of each injected failure from the events of a run.
+//!
+//! The tasks of `playbooks/verify*.yml` that matter carry a `verify_*` tag.
 
-use std::time::Instant;
-
+use super::clients::DrillState;
 use crate::cluster::drill::{Failure, Kind, UNENDED};
-use crate::run::event::{Event, Status};
+use crate::run::event::{Event, EventSink, Status};
 
-/// A moment of the run that means something.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
-    /// A play begins.
-    Play(String),
-    /// A task begins.
-    Task { at_ms: u64, name: String },
-    /// A task ended well on a host.
-    Done { at_ms: u64, name: String, host: String },
+/// The role of a task in a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The task injects the failure.
+    Inject(Kind),
+    /// The task starts the stopped service again.
+    Start,
+    /// The task waits until the host serves again.
+    Recovered,
 }
 
-fn now(begun: Instant) -> u64 {
-    u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX)
-}
+impl Phase {
+    fn from_tag(tag: &str) -> Option<Self> {
+        Some(match tag {
+            "verify_stop" => Self::Inject(Kind::Stopped),
+            "verify_stop_quorum" => Self::Inject(Kind::QuorumLost),
+            "verify_kill" => Self::Inject(Kind::Killed),
+            "verify_stop_loadbalancer" => Self::Inject(Kind::LoadBalancer),
+            "verify_start" => Self::Start,
+            "verify_recovered" => Self::Recovered,
+            _ => return None,
+        })
+    }
 
-/// What was stopped is started from now on, by another run.
-pub(super) fn mend(marks: &mut Vec<Mark>, begun: Instant) {
-    marks.push(Mark::Task { at_ms: now(begun), name: "Start".to_owned() });
-}
-
-/// Takes in one event.
-pub(super) fn note(marks: &mut Vec<Mark>, begun: Instant, event: &Event) {
-    let at_ms = now(begun);
-    match event {
-        Event::Play { name, .. } => marks.push(Mark::Play(name.clone())),
-        Event::Task { name, .. } => marks.push(Mark::Task { at_ms, name: name.clone() }),
-        Event::Result(result) if matches!(result.status, Status::Ok | Status::Changed) => {
-            let (name, host) = (result.task.clone(), result.host.clone());
-            marks.push(Mark::Done { at_ms, name, host });
-        }
-        _ => {}
+    /// The fallback for overrides that were copied from playbooks without tags.
+    fn from_legacy_name(play: &str, task: &str) -> Option<Self> {
+        Some(match task {
+            "Stop" if play == "The quorum is lost" => Self::Inject(Kind::QuorumLost),
+            "Stop" => Self::Inject(Kind::Stopped),
+            "Kill" => Self::Inject(Kind::Killed),
+            "Stop the load balancer" => Self::Inject(Kind::LoadBalancer),
+            "Start" => Self::Start,
+            "Back" => Self::Recovered,
+            _ => return None,
+        })
     }
 }
 
-/// The failures that the marks tell of.
-pub(super) fn failures(marks: &[Mark]) -> Vec<Failure> {
-    let mut found: Vec<Failure> = Vec::new();
-    let (mut play, mut begun) = (String::new(), 0);
-    for mark in marks {
-        match mark {
-            Mark::Play(name) => play.clone_from(name),
-            Mark::Task { at_ms, name } => {
-                begun = *at_ms;
-                if name == "Start"
-                    && let Some(last) = found.last_mut().filter(|last| last.mending_ms == UNENDED)
-                {
-                    last.mending_ms = *at_ms;
-                }
+/// The failures of a drill so far. Times are milliseconds since its start.
+#[derive(Debug, Default)]
+pub(super) struct Timeline {
+    failures: Vec<Failure>,
+    play: String,
+    task: String,
+    task_started_ms: u64,
+    phase: Option<Phase>,
+}
+
+impl Timeline {
+    /// Records an event that happened at `at_ms`.
+    fn event(&mut self, at_ms: u64, event: &Event) {
+        match event {
+            Event::Play { name, .. } => self.play.clone_from(name),
+            Event::Task { name, .. } => {
+                self.task.clone_from(name);
+                (self.task_started_ms, self.phase) = (at_ms, None);
             }
-            Mark::Done { at_ms, name, host } => {
-                let kind = match name.as_str() {
-                    "Stop" if play == "The quorum is lost" => Kind::QuorumLost,
-                    "Stop" => Kind::Stopped,
-                    "Kill" => Kind::Killed,
-                    "Stop the load balancer" => Kind::LoadBalancer,
-                    "Back" => {
-                        if let Some(last) = found.last_mut() {
-                            last.to_ms = *at_ms;
-                        }
-                        continue;
-                    }
-                    _ => continue,
-                };
-                match found.last_mut() {
-                    Some(last) if kind == Kind::QuorumLost && last.kind == kind => {
-                        last.hosts.push(host.clone());
-                        last.complete_ms = *at_ms;
-                    }
-                    _ => found.push(Failure {
-                        kind,
-                        hosts: vec![host.clone()],
-                        from_ms: begun,
-                        complete_ms: *at_ms,
-                        mending_ms: UNENDED,
-                        to_ms: UNENDED,
-                    }),
-                }
+            Event::Result(result) if matches!(result.status, Status::Ok | Status::Changed) => {
+                self.task_succeeded(at_ms, &result.host);
             }
+            _ => {}
         }
     }
-    found
+
+    /// Records the tags of the task that has just started.
+    fn task_tags(&mut self, tags: &[String]) {
+        let tagged = tags.iter().find_map(|tag| Phase::from_tag(tag));
+        self.phase = tagged.or_else(|| Phase::from_legacy_name(&self.play, &self.task));
+        if self.phase == Some(Phase::Start) {
+            self.recovery_started(self.task_started_ms);
+        }
+    }
+
+    /// Records that the stopped services are started from `at_ms` on.
+    pub(super) fn recovery_started(&mut self, at_ms: u64) {
+        if let Some(last) = self.failures.last_mut().filter(|last| last.mending_ms == UNENDED) {
+            last.mending_ms = at_ms;
+        }
+    }
+
+    /// Returns the failures in the order in which they were injected.
+    pub(super) fn failures(&self) -> &[Failure] {
+        &self.failures
+    }
+
+    fn task_succeeded(&mut self, at_ms: u64, host: &str) {
+        match (self.phase, self.failures.last_mut()) {
+            (Some(Phase::Recovered), Some(last)) => last.to_ms = at_ms,
+            (Some(Phase::Inject(Kind::QuorumLost)), Some(last))
+                if last.kind == Kind::QuorumLost =>
+            {
+                last.hosts.push(host.to_owned());
+                last.complete_ms = at_ms;
+            }
+            (Some(Phase::Inject(kind)), _) => self.failures.push(Failure {
+                kind,
+                hosts: vec![host.to_owned()],
+                from_ms: self.task_started_ms,
+                complete_ms: at_ms,
+                mending_ms: UNENDED,
+                to_ms: UNENDED,
+            }),
+            _ => {}
+        }
+    }
+}
+
+/// Feeds a [`Timeline`] with the events of a playbook as they happen.
+pub(super) struct Recorder {
+    pub(super) timeline: Timeline,
+    pub(super) state: DrillState,
+}
+
+impl EventSink for Recorder {
+    fn event(&mut self, event: &Event) {
+        self.timeline.event(self.state.elapsed_ms(), event);
+    }
+
+    fn task_tags(&mut self, tags: &[String]) {
+        self.timeline.task_tags(tags);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::event::TaskResult;
 
-    #[test]
-    fn marks_become_failures() {
-        let play = |name: &str| Mark::Play(name.to_owned());
-        let task = |at_ms, name: &str| Mark::Task { at_ms, name: name.to_owned() };
-        let done = |at_ms, name: &str, host: &str| Mark::Done {
-            at_ms,
-            name: name.to_owned(),
-            host: host.to_owned(),
-        };
-        let marks = [
-            play("All servers run"),
-            play("Each server is killed: server1"),
-            task(10, "Kill"),
-            done(12, "Kill", "server1"),
-            task(13, "Start"),
-            done(14, "Start", "server1"),
-            done(20, "Back", "server1"),
-            play("The quorum is lost"),
-            task(30, "Stop"),
-            done(31, "Stop", "server1"),
-            done(35, "Stop", "server2"),
-            task(50, "Start"),
-            done(60, "Back", "server1"),
-            done(61, "Back", "server3"),
-            play("Each server is stopped: server1"),
-            task(70, "Stop"),
-            done(71, "Stop", "server1"),
-        ];
-        let found = failures(&marks);
+    /// A task: its play, former name, tag, start time, and the end time on each host.
+    type Task = (&'static str, &'static str, &'static str, u64, &'static [(u64, &'static str)]);
+
+    const KILLED: &str = "Each server is killed: server1";
+    const QUORUM: &str = "The quorum is lost";
+    const TASKS: [Task; 7] = [
+        (KILLED, "Kill", "verify_kill", 10, &[(12, "server1")]),
+        (KILLED, "Start", "verify_start", 13, &[(14, "server1")]),
+        (KILLED, "Back", "verify_recovered", 15, &[(20, "server1")]),
+        (QUORUM, "Stop", "verify_stop_quorum", 30, &[(31, "server1"), (35, "server2")]),
+        (QUORUM, "Start", "verify_start", 50, &[]),
+        (QUORUM, "Back", "verify_recovered", 55, &[(60, "server1"), (61, "server3")]),
+        ("Each server is stopped: server1", "Stop", "verify_stop", 70, &[(71, "server1")]),
+    ];
+
+    fn assert_failures_are_found(is_tagged: bool) {
+        let mut timeline = Timeline::default();
+        let name = |former: &str| if is_tagged { "Renamed" } else { former }.to_owned();
+        for (play, task, tag, started_ms, results) in TASKS {
+            timeline.event(started_ms, &Event::Play { name: name(play), hosts: Vec::new() });
+            timeline.event(started_ms, &Event::Task { name: name(task), handler: false });
+            timeline.task_tags(is_tagged.then(|| tag.to_owned()).as_slice());
+            for (at_ms, host) in results {
+                let result = TaskResult { host: (*host).to_owned(), ..TaskResult::default() };
+                timeline.event(*at_ms, &Event::Result(Box::new(result)));
+            }
+        }
+        let found = timeline.failures();
         let times = |failure: &Failure| {
             (failure.from_ms, failure.complete_ms, failure.mending_ms, failure.to_ms)
         };
-        let unended = (70, 71, UNENDED, UNENDED);
         assert_eq!(
             found.iter().map(times).collect::<Vec<_>>(),
-            [(10, 12, 13, 20), (30, 35, 50, 61), unended]
+            [(10, 12, 13, 20), (30, 35, 50, 61), (70, 71, UNENDED, UNENDED)]
         );
-        assert_eq!(
-            (found[1].kind, &found[1].hosts[..]),
-            (Kind::QuorumLost, &["server1".to_owned(), "server2".to_owned()][..])
-        );
-        assert_eq!(found[2].kind, Kind::Stopped);
+        let kinds: Vec<Kind> = found.iter().map(|failure| failure.kind).collect();
+        assert_eq!(kinds, [Kind::Killed, Kind::QuorumLost, Kind::Stopped]);
+        assert_eq!(found[1].hosts, ["server1", "server2"]);
+    }
+
+    #[test]
+    fn tags_identify_failures_whatever_the_tasks_are_named() {
+        assert_failures_are_found(true);
+    }
+
+    #[test]
+    fn untagged_overrides_are_recognised_by_their_task_names() {
+        assert_failures_are_found(false);
     }
 }

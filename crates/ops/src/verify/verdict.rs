@@ -1,105 +1,102 @@
-//! What a drill came to: what was lost, whether the members hold the same, and the table.
+//! Judges a drill: whether writes were lost, and whether the members hold the same data.
 
 use serde::Serialize;
 
-use super::super::output::{self, Format};
-use super::super::report::DRILL_FILE;
-use super::super::{clusters, target};
-use super::clients::Told;
-use super::door::Door;
-use super::{Args, Drill, etcd, k3s};
+use super::clients::WriteLog;
+use super::{Drill, current_view};
 use crate::cluster::drill::{self, Kind, Row};
-use crate::cluster::layout::Distribution;
 use crate::cluster::safety::node_of;
 use crate::cluster::view::{ClusterView, MemberView};
+use crate::distribution::verify::Comparison;
 use crate::error::{ExitCode, Failure};
 use crate::pki::files;
+use crate::{cluster_state, journal};
 
-/// What the members hold at one revision.
+/// The file in the cluster's state directory that holds the last verdict.
+pub const DRILL_FILE: &str = "drill.json";
+
+/// The hashes of the members' data at one revision.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Held {
-    /// The revision at which they were compared.
-    pub(super) revision: i64,
-    /// The hash of all keys at that revision, by member.
-    pub(super) hashes: Vec<(String, u32)>,
+pub struct MemberHashes {
+    /// The revision at which the members were compared.
+    pub revision: i64,
+    /// The name of each member and the hash of all its keys.
+    pub hashes: Vec<(String, u32)>,
 }
 
-impl Held {
-    /// Whether all hold the same.
-    pub(super) fn is_same(&self) -> bool {
+impl MemberHashes {
+    /// Returns whether all members have the same hash.
+    pub(crate) fn is_same(&self) -> bool {
         self.hashes.iter().all(|(_, hash)| self.hashes.first().is_none_or(|(_, one)| one == hash))
     }
 }
 
-/// What a drill came to.
+/// The measurements of a drill.
 #[derive(Debug, Serialize)]
-pub(super) struct Verdict {
-    /// So that a program knows it among the run's events.
+pub struct Verdict {
+    /// Distinguishes the verdict from the playbook's events in JSON output.
     event: &'static str,
-    /// The cluster.
-    cluster: String,
-    /// The failures in their order.
-    failures: Vec<Row>,
-    /// How many writes were acknowledged.
-    acknowledged: usize,
-    /// Keys of acknowledged writes that a member does not have.
-    lost: Vec<String>,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The failures, in the order in which they were injected.
+    pub failures: Vec<Row>,
+    /// The number of acknowledged writes.
+    pub acknowledged: usize,
+    /// The keys of acknowledged writes that a member lacks.
+    pub lost: Vec<String>,
+    /// The members' hashes.
     #[serde(flatten)]
-    held: Held,
-    /// Why the members of K3s's etcd were not compared.
+    pub members: MemberHashes,
+    /// The reason why the members could not be compared.
     #[serde(skip_serializing_if = "Option::is_none")]
-    uncompared: Option<String>,
+    pub uncompared: Option<String>,
 }
 
-/// Asks all who must have it for all that was acknowledged, and the members for what they hold; when all is well,
-/// what the clients wrote goes.
+/// Looks for every acknowledged write on every replica and compares the members. Deletes the
+/// drill's keys if the cluster passed.
 pub(super) async fn judge(
     drill: &Drill<'_>,
-    view: &ClusterView,
     failures: &[drill::Failure],
-    told: Told,
+    writes: WriteLog,
 ) -> Result<Verdict, Failure> {
+    let Drill { context, inventory, reach, workload } = *drill;
+    let view = &current_view(context, inventory, reach).await?;
     let leaders: Vec<(u64, String)> =
-        told.leaders.iter().map(|(at, id)| (*at, name_of(view, id))).collect();
-    let failures = failures.iter().map(|failure| drill::row(failure, &told.seen, &leaders));
+        writes.leaders.iter().map(|(at, id)| (*at, name_of(view, id))).collect();
+    let failures = failures.iter().map(|failure| drill::row(failure, &writes.seen, &leaders));
     let mut verdict = Verdict {
         event: "drill",
-        cluster: drill.inventory.cluster_name.clone(),
+        cluster: inventory.cluster_name.clone(),
         failures: failures.collect(),
-        acknowledged: told.acknowledged.len(),
+        acknowledged: writes.acknowledged.len(),
         lost: Vec::new(),
-        held: Held::default(),
+        members: MemberHashes::default(),
         uncompared: None,
     };
     let silent = |why: String| {
-        let left = drill.ways.markers();
+        let left = workload.leftovers();
         Failure::new(ExitCode::Error, format!("a server cannot be asked what it has: {why}"))
             .hint(format!("{left} are left; the next drill removes them"))
     };
-    let witnesses = drill.ways.witnesses(view)?;
-    for (name, door) in &witnesses {
-        let missing = door.missing(&told.acknowledged).await;
-        verdict.lost.extend(missing.map_err(|why| silent(format!("{name}: {why}")))?);
+    let mut replicas = Vec::new();
+    for (name, urls) in workload.replicas(view) {
+        replicas.push((name, workload.connect(&urls)?));
+    }
+    for (name, client) in &replicas {
+        let stored = client.all().await.map_err(|why| silent(format!("{name}: {why}")))?;
+        let is_lost = |key: &&String| stored.get(*key) != Some(*key);
+        verdict.lost.extend(writes.acknowledged.iter().filter(is_lost).cloned());
     }
     verdict.lost.sort();
     verdict.lost.dedup();
-    if drill.inventory.distribution == Distribution::K3s {
-        match k3s::held(drill.inventory, drill.reach).await {
-            Ok(held) => verdict.held = held,
-            // All that was acknowledged was seen by then, through every server.
-            Err(why) => verdict.uncompared = Some(why),
-        }
-    } else {
-        let members = witnesses.iter().filter_map(|(name, door)| match door {
-            Door::Etcd(etcd) => Some((name.as_str(), etcd)),
-            Door::Api(_) => None,
-        });
-        verdict.held = etcd::held(members).await.map_err(silent)?;
+    match workload.compare_members(inventory, reach, view).await.map_err(silent)? {
+        Comparison::Done(hashes) => verdict.members = hashes,
+        Comparison::Skipped(reason) => verdict.uncompared = Some(reason),
     }
-    if verdict.wrong().is_none()
-        && let Some((name, door)) = witnesses.last()
+    if verdict.violation().is_none()
+        && let Some((name, client)) = replicas.last()
     {
-        door.clear().await.map_err(|why| silent(format!("{name}: {why}")))?;
+        client.clear().await.map_err(|why| silent(format!("{name}: {why}")))?;
     }
     Ok(verdict)
 }
@@ -112,14 +109,15 @@ fn name_of(view: &ClusterView, id: &str) -> String {
 }
 
 impl Verdict {
-    /// What must never be, if it is.
-    fn wrong(&self) -> Option<String> {
+    /// Describes the first guarantee that the cluster broke, if any.
+    pub fn violation(&self) -> Option<String> {
         if let Some(first) = self.lost.first() {
             let count = self.lost.len();
             return Some(format!("{count} acknowledged writes are LOST, the first is {first}"));
         }
-        if !self.held.is_same() {
-            let hashes = self.held.hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}"));
+        if !self.members.is_same() {
+            let hashes =
+                self.members.hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}"));
             let hashes = hashes.collect::<Vec<_>>().join(", ");
             return Some(format!("the members do NOT hold the same: {hashes}"));
         }
@@ -127,79 +125,17 @@ impl Verdict {
         let row = rows.find(|row| row.failure == Kind::QuorumLost && row.during > 0)?;
         Some(format!("{} writes were acknowledged WITHOUT a quorum", row.during))
     }
-}
 
-/// Keeps it with what is kept of the cluster, for `report`.
-fn keep(verdict: &Verdict) -> Result<(), Failure> {
-    let path = clusters::private_directory(&verdict.cluster)?.join(DRILL_FILE);
-    let kept = serde_json::json!({
-        "at_unix_s": target::now_unix_s(),
-        "failures": verdict.failures,
-        "acknowledged": verdict.acknowledged,
-        "lost": verdict.lost,
-    });
-    files::write_private(&path, kept.to_string().as_bytes())
-        .map_err(|error| clusters::failed(&path, &error))
-}
-
-/// Shows it; it is an error when something is lost.
-pub(super) fn report(args: &Args, verdict: &Verdict) -> Result<(), Failure> {
-    keep(verdict)?;
-    if args.run.output == Format::Json {
-        // One line, as the events of the run before it.
-        let line = serde_json::to_string(verdict)
-            .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
-        output::line(&line)?;
-    } else {
-        output::line(&text(verdict))?;
+    /// Stores the verdict with the cluster's state, for `report`.
+    pub(super) fn store(&self) -> Result<(), Failure> {
+        let path = cluster_state::private_directory(&self.cluster)?.join(DRILL_FILE);
+        let kept = serde_json::json!({
+            "at_unix_s": journal::now_unix_s(),
+            "failures": self.failures,
+            "acknowledged": self.acknowledged,
+            "lost": self.lost,
+        });
+        files::write_private(&path, kept.to_string().as_bytes())
+            .map_err(|error| cluster_state::io_failure(&path, &error))
     }
-    match verdict.wrong() {
-        Some(wrong) => Err(Failure::new(ExitCode::Error, wrong).hint(
-            "keep the data directories as they are, and the journal: k3sup-rs runs show last",
-        )),
-        None => Ok(()),
-    }
-}
-
-fn text(verdict: &Verdict) -> String {
-    let mut table = output::table(["FAILURE", "HOST", "LED", "RTO", "BACK", "WRITES", "RETRIED"]);
-    let seconds = |ms: Option<u64>| {
-        ms.map_or_else(|| "-".to_owned(), |ms| format!("{}.{:03}s", ms / 1000, ms % 1000))
-    };
-    for row in &verdict.failures {
-        let failure = match row.failure {
-            Kind::Stopped => "server stopped",
-            Kind::Killed => "server killed",
-            Kind::LoadBalancer => "load balancer stopped",
-            Kind::QuorumLost => "quorum lost",
-        };
-        let led = if row.led { "yes" } else { "-" };
-        let (writes, retried) = (row.writes.to_string(), row.retried.to_string());
-        let (rto, back) = (seconds(row.outage_ms), seconds(row.back_ms));
-        table.add_row([failure, &row.hosts.join(","), led, &rto, &back, &writes, &retried]);
-    }
-    let mut shown = vec![String::new(), output::render(&mut table), String::new()];
-    for row in verdict.failures.iter().filter(|row| row.failure == Kind::QuorumLost) {
-        shown.push(format!("without a quorum: {} writes acknowledged", row.during));
-    }
-    shown.push(format!(
-        "{} writes acknowledged, {} lost",
-        verdict.acknowledged,
-        verdict.lost.len()
-    ));
-    if let Some((_, hash)) = verdict.held.hashes.first().filter(|_| verdict.wrong().is_none()) {
-        let (members, revision) = (verdict.held.hashes.len(), verdict.held.revision);
-        shown.push(format!(
-            "{members} members hold the same at revision {revision} (hash {hash:08x})"
-        ));
-    }
-    if let Some(why) = &verdict.uncompared {
-        shown.push(format!("what the members hold was not compared: {why}"));
-    }
-    shown.push(
-        "RTO: the longest time in which the worst of the clients had no write acknowledged. BACK: from the start to \
-         a voter that has caught up."
-            .to_owned(),
-    );
-    shown.join("\n")
 }

@@ -1,18 +1,30 @@
-//! The embedded node as its users see it: keys, written and read by the etcd API.
+//! The drill's workload for the built-in node: keys, written and read through the etcd API.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::clients::Course;
-use super::verdict::Held;
+use super::Builtin;
+use crate::cluster::safety::node_of;
+use crate::cluster::view::ClusterView;
+use crate::cluster_state;
+use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
 use crate::error::{ExitCode, Failure};
+use crate::inventory::{Host, Inventory};
+use crate::limits::CLIENT_PORT;
 use crate::rpc::client::{Client, TlsFiles, connect};
 use crate::rpc::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, StatusRequest};
+use crate::run::address::server_url;
+use crate::run::reach::Reach;
+use crate::run::said_address;
+use crate::template::Engine;
+use crate::verify::{DrillState, Endpoints, MemberHashes};
 
 /// What all marker keys begin with.
-pub(super) const PREFIX: &str = "k3sup-verify/";
+const PREFIX: &str = "k3sup-verify/";
 
 /// Where the prefix ends: its last byte plus one.
 const PREFIX_END: &str = "k3sup-verify0";
@@ -29,29 +41,114 @@ const LOOK: Duration = Duration::from_secs(60);
 /// Keys in one answer.
 const PAGE: i64 = 5000;
 
-/// A client of one member, or of what stands for it.
-pub(super) struct Etcd(Box<Client>);
+#[async_trait(?Send)]
+impl Verify for Builtin {
+    async fn open_workload(
+        &self,
+        inventory: &Inventory,
+        view: &ClusterView,
+        _reach: &Reach,
+    ) -> Result<Box<dyn Workload>, Failure> {
+        let by_node: BTreeMap<&str, &[String]> = view
+            .members
+            .iter()
+            .map(|member| (node_of(&member.name), member.client_urls.as_slice()))
+            .collect();
+        let engine = Engine::new();
+        let own = |host: &Host| match by_node.get(host.name.as_str()) {
+            Some(urls) if !urls.is_empty() => urls.to_vec(),
+            _ => vec![server_url(&said_address(&engine, &host.name, &host.vars), CLIENT_PORT)],
+        };
+        let tls = TlsFiles::in_bundle(&cluster_state::directory(&inventory.cluster_name)?);
+        Ok(Box::new(EtcdWorkload { tls, endpoints: Endpoints::new(inventory, CLIENT_PORT, own) }))
+    }
+}
 
-impl Etcd {
-    /// A client of these endpoints.
-    pub(super) fn of(endpoints: &[String], tls: &TlsFiles) -> Result<Self, Failure> {
+struct EtcdWorkload {
+    tls: TlsFiles,
+    endpoints: Endpoints,
+}
+
+#[async_trait(?Send)]
+impl Workload for EtcdWorkload {
+    fn endpoints(&self) -> &Endpoints {
+        &self.endpoints
+    }
+
+    fn connect(&self, urls: &[String]) -> Result<Box<dyn StoreClient>, Failure> {
+        Ok(Box::new(EtcdClient::new(urls, &self.tls)?))
+    }
+
+    fn replicas(&self, view: &ClusterView) -> Vec<(String, Vec<String>)> {
+        view.members
+            .iter()
+            .map(|member| (member.name.clone(), member.client_urls.clone()))
+            .collect()
+    }
+
+    fn leftovers(&self) -> String {
+        format!("the marker keys `{PREFIX}`")
+    }
+
+    async fn watch_leader(
+        &self,
+        _inventory: &Inventory,
+        _reach: &Reach,
+        state: DrillState,
+    ) -> Result<BoxFuture<'static, ()>, Failure> {
+        let servers = self.endpoints.servers.iter();
+        let members = servers.map(|(_, urls)| EtcdClient::new(urls, &self.tls));
+        Ok(Box::pin(watch_leader(members.collect::<Result<_, _>>()?, state)))
+    }
+
+    async fn compare_members(
+        &self,
+        _inventory: &Inventory,
+        _reach: &Reach,
+        view: &ClusterView,
+    ) -> Result<Comparison, String> {
+        let mut members = MemberHashes::default();
+        for (name, urls) in self.replicas(view) {
+            let client = EtcdClient::new(&urls, &self.tls).map_err(|failure| failure.message)?;
+            let (revision, hash) = match client.0.hash_at(members.revision).await {
+                Some(Ok(answer)) => answer,
+                Some(Err(status)) => return Err(format!("{name}: {}", status.message())),
+                None => return Err(format!("{name}: no answer")),
+            };
+            members.revision = revision;
+            members.hashes.push((name, hash));
+        }
+        Ok(Comparison::Done(members))
+    }
+}
+
+/// A client of one member or load balancer.
+struct EtcdClient(Box<Client>);
+
+impl EtcdClient {
+    fn new(endpoints: &[String], tls: &TlsFiles) -> Result<Self, Failure> {
         let client = connect(endpoints, Some(tls));
         client.map(|client| Self(Box::new(client))).map_err(|error| {
             Failure::new(ExitCode::Error, error.to_string())
                 .hint("`k3sup-rs up` leaves the client bundle on this machine")
         })
     }
+}
 
-    /// Writes a key whose value is the key.
-    pub(super) async fn put(&self, key: &str) -> bool {
+#[async_trait]
+impl StoreClient for EtcdClient {
+    fn write_interval(&self) -> Duration {
+        Duration::from_millis(10)
+    }
+
+    async fn put(&self, key: &str) -> bool {
         let mut kv = self.0.kv.clone();
         let (name, value) = (format!("{PREFIX}{key}").into(), key.to_owned().into());
         let request = PutRequest { key: name, value, ..PutRequest::default() };
         matches!(timeout(TRY, kv.put(request)).await, Ok(Ok(_)))
     }
 
-    /// All marker keys with their values, by linearizable reads.
-    pub(super) async fn all(&self) -> Result<BTreeMap<String, String>, String> {
+    async fn all(&self) -> Result<BTreeMap<String, String>, String> {
         let mut found = BTreeMap::new();
         let mut from: Vec<u8> = PREFIX.into();
         loop {
@@ -74,8 +171,7 @@ impl Etcd {
         }
     }
 
-    /// Deletes all marker keys.
-    pub(super) async fn clear(&self) -> Result<(), String> {
+    async fn clear(&self) -> Result<(), String> {
         let mut kv = self.0.kv.clone();
         let request = DeleteRangeRequest {
             key: PREFIX.into(),
@@ -86,33 +182,16 @@ impl Etcd {
     }
 }
 
-/// What the members hold at one revision.
-pub(super) async fn held<'a>(
-    members: impl Iterator<Item = (&'a str, &'a Etcd)>,
-) -> Result<Held, String> {
-    let mut held = Held::default();
-    for (name, member) in members {
-        let (revision, hash) = match member.0.hash_at(held.revision).await {
-            Some(Ok(answer)) => answer,
-            Some(Err(status)) => return Err(format!("{name}: {}", status.message())),
-            None => return Err(format!("{name}: no answer")),
-        };
-        held.revision = revision;
-        held.hashes.push((name.to_owned(), hash));
-    }
-    Ok(held)
-}
-
 /// Notes each change of the leader, as any member tells it.
-pub(super) async fn watch_leader(members: Vec<Etcd>, course: Course) {
-    while !course.is_over() {
+async fn watch_leader(members: Vec<EtcdClient>, state: DrillState) {
+    while !state.is_over() {
         for member in &members {
             let mut maintenance = member.0.maintenance.clone();
             let asked = timeout(LEADER_INTERVAL, maintenance.status(StatusRequest {})).await;
             let Ok(Ok(answer)) = asked else { continue };
             let status = answer.into_inner();
             if status.leader != 0 {
-                course.leads(status.raft_term, format!("{:x}", status.leader));
+                state.record_leader(status.raft_term, format!("{:x}", status.leader));
             }
         }
         tokio::time::sleep(LEADER_INTERVAL).await;

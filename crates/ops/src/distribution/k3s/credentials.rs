@@ -1,50 +1,109 @@
-//! `certificate rotate-ca` with K3s: the cluster takes new CAs, and all nodes start again with them.
+//! The kubeconfig of K3s, and its rotation of CAs and tokens, which restarts all nodes.
 
+use async_trait::async_trait;
 use serde_json::json;
 
-use super::RotateCa;
-use crate::cli::output::Format;
-use crate::cli::playbook::{self, Finished, Purpose, RunArgs};
-use crate::cli::{ask, clusters, kubeconfig, output};
+use super::K3s;
+use crate::certificate::{CaRotation, RotateCaRequest};
+use crate::cluster::k3s::token::check_new;
+use crate::distribution::credentials::Credentials;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
+use crate::pki::Token;
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
+use crate::run::RunSummary;
+use crate::secret::Secret;
+use crate::up::ClientCredentials;
+use crate::{Context, cluster_state, kubeconfig, token};
 
-const BEGINNING: &str = "certificate-rotate-ca.yml";
+const ROTATE_CA: &str = "certificate-rotate-ca.yml";
 
-pub(super) async fn rotate_ca(args: RotateCa, inventory: &Inventory) -> Result<(), Failure> {
-    let mut run = args.run;
-    let has_tags = !run.tags.is_empty() || !run.skip_tags.is_empty();
-    if args.until.is_some() || run.limit.is_some() || has_tags {
-        let message = "all nodes of K3s get new CAs in one run";
-        let hint = "leave out --until, --limit and tags";
-        return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
+#[async_trait(?Send)]
+impl Credentials for K3s {
+    async fn store_credentials(
+        &self,
+        outcome: &PlaybookOutcome,
+    ) -> Result<ClientCredentials, Failure> {
+        kubeconfig::keep(&outcome.inventory, &outcome.reach)
+            .await
+            .map(ClientCredentials::Kubeconfig)
     }
-    run.extra_vars.extend(args.path.map(|path| json!({ "k3s_ca_path": path }).to_string()));
-    let mut asked = None;
-    let mut step = async |run: &RunArgs, name: &str| -> Result<Finished, Failure> {
-        let finished =
-            playbook::run_on(run, run.cluster()?, &mut asked, name, Purpose::Tend).await?;
-        playbook::ended(&finished.summary, run.check).map(|()| finished)
-    };
-    if run.check {
-        return step(&run, BEGINNING).await.map(drop);
+
+    async fn members_changed(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        Ok(())
     }
-    let cluster = &inventory.cluster_name;
-    ask::confirm(&format!("Replace the CAs of cluster {cluster} and restart its nodes?"), run.yes)?;
-    // It also ends here when a node is away, whose token would go on naming the old CA.
-    step(&RunArgs { tags: vec!["ask".to_owned()], ..run.clone() }, BEGINNING).await?;
-    clusters::forget_ca(cluster)?;
-    step(&run, BEGINNING).await?;
-    step(&run, "restart.yml").await?;
-    let finished = step(&run, "certificate-rotate-ca-end.yml").await?;
-    kubeconfig::keep(&finished.inventory, &finished.reach).await?;
-    if run.output != Format::Text {
-        return Ok(());
+
+    async fn certificates_rotated(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        Ok(())
     }
-    let path = run.inventory.to_string_lossy();
-    let path = shell_words::quote(&path);
-    output::line(&format!(
-        "\nAll nodes have the new CAs. What the old ones signed holds until it expires. Next:\n  \
-         k3sup-rs kubeconfig -i {path}\n  k3sup-rs snapshot save -i {path}    # older ones have the old CAs"
-    ))
+
+    async fn rotate_ca(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        request: &RotateCaRequest,
+    ) -> Result<CaRotation, Failure> {
+        let options = &context.options;
+        let has_tags = !options.tags.is_empty() || !options.skip_tags.is_empty();
+        if request.until.is_some() || options.limit.is_some() || has_tags {
+            let message = "all nodes of K3s get new CAs in one run";
+            let hint = "leave out --until, --limit and tags";
+            return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
+        }
+        let ca_dir = request.ca_dir.as_ref().map(|path| json!({ "k3s_ca_path": path }).to_string());
+        let context = &context.with_options(|options| options.extra_vars.extend(ca_dir));
+        if options.check {
+            return run(context, ROTATE_CA).await.map(|_| CaRotation::Checked);
+        }
+        let cluster = &inventory.cluster_name;
+        context.confirm(&format!("Replace the CAs of cluster {cluster} and restart its nodes?"))?;
+        // This also fails if a node is offline, whose token would still name the old CA.
+        run(&preconditions_only(context), ROTATE_CA).await?;
+        cluster_state::forget_ca(cluster)?;
+        run(context, ROTATE_CA).await?;
+        run(context, "restart.yml").await?;
+        self.store_credentials(&run(context, "certificate-rotate-ca-end.yml").await?).await?;
+        Ok(CaRotation::NodesRestarted)
+    }
+
+    async fn check_token_rotation(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        new_token: Option<&Secret>,
+    ) -> Result<(), Failure> {
+        let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("the new token: {why}"));
+        if let Some(text) = new_token.or(inventory.token.as_ref()) {
+            let token = Token::parse(text.expose()).map_err(|error| bad(&error.to_string()))?;
+            check_new(&token).map_err(bad)?;
+        }
+        if context.options.limit.is_some() {
+            let message =
+                "the token is the whole cluster's: a node that was left out could not start again";
+            return Err(Failure::new(ExitCode::BadInput, message).hint("leave out --limit"));
+        }
+        let run = PlaybookRun::new(token::PLAYBOOK, Purpose::Tend).with_token(Secret::default());
+        let summary = run.run(&preconditions_only(context)).await?.summary;
+        let away: Vec<&str> = inventory
+            .servers()
+            .map(|server| server.name.as_str())
+            .filter(|name| summary.unreachable.iter().any(|away| away == name))
+            .collect();
+        if !away.is_empty() {
+            let message = format!("cannot reach {}: nothing was changed", away.join(", "));
+            return Err(Failure::new(ExitCode::Unreachable, message).hint(
+            "a server that keeps the old token could not start again: bring it back or `remove` it",
+        ));
+        }
+        ensure_success(&RunSummary { unreachable: Vec::new(), ..summary }, false)
+    }
+}
+
+async fn run(context: &Context, playbook: &str) -> Result<PlaybookOutcome, Failure> {
+    PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await
+}
+
+/// Returns a context in which a playbook runs only the tasks that check its preconditions.
+fn preconditions_only(context: &Context) -> Context {
+    context.with_options(|options| options.tags = vec!["ask".to_owned()])
 }

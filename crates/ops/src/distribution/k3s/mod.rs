@@ -1,6 +1,11 @@
 //! K3s as a distribution.
 
+mod credentials;
+mod inspect;
 mod snapshots;
+mod templates;
+mod upgrade;
+mod verify;
 
 use super::{Descriptor, Distribution};
 
@@ -13,4 +18,13 @@ impl Distribution for K3s {
     }
 }
 
-static DESCRIPTOR: Descriptor = Descriptor { name: "K3s", has_kubernetes: true };
+static DESCRIPTOR: Descriptor = Descriptor {
+    name: "K3s",
+    has_kubernetes: true,
+    joins_with_ca_hash: false,
+    token_rotation_restarts: true,
+    database_dir: "server/db/etcd/member",
+    // `up` restarts one server at a time and waits until it is ready, which none can become.
+    raise_quota_hint: "raise the quota: add `etcd-arg+: [quota-backend-bytes=BYTES]` in a file in config.yaml.d \
+        on every server, and restart K3s on all of them (K3s 1.21 has no such setting)",
+};

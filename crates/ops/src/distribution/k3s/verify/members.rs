@@ -3,9 +3,6 @@
 
 use std::time::Duration;
 
-use super::super::target;
-use super::clients::Course;
-use super::verdict::Held;
 use crate::cluster::layout::Role;
 use crate::cluster::view::ClusterView;
 use crate::error::Failure;
@@ -14,7 +11,9 @@ use crate::protocol::{Observed, Read};
 use crate::remote::Session;
 use crate::run::Place;
 use crate::run::reach::Reach;
+use crate::server;
 use crate::template::Engine;
+use crate::verify::{DrillState, MemberHashes};
 
 /// How often it is asked who leads. Each time costs the server a `kubectl` or two.
 const LEADER_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,10 +37,10 @@ pub(super) async fn connect(inventory: &Inventory, reach: &Reach) -> Result<Vec<
     let mut servers = Vec::new();
     for host in inventory.servers() {
         let failed = |why: String| format!("{}: {why}", host.name);
-        let session = target::session(reach, host).await;
+        let session = server::session(reach, host).await;
         // Its message names the host.
         let mut session = session.map_err(|failure: Failure| failure.message)?;
-        let facts = target::facts(session.as_mut()).await.map_err(failed)?;
+        let facts = server::facts(session.as_mut()).await.map_err(failed)?;
         let (engine, kind) = (Engine::new(), inventory.distribution);
         let place = Place::of(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
         servers.push(Server { name: host.name.clone(), place, session });
@@ -75,15 +74,15 @@ impl Server {
 }
 
 /// Notes each change of the leader, as the server tells it that was asked last, or the next that answers.
-pub(super) async fn watch_leader(mut servers: Vec<Server>, course: Course) {
+pub(super) async fn watch_leader(mut servers: Vec<Server>, state: DrillState) {
     let mut asked = 0;
-    while !course.is_over() {
+    while !state.is_over() {
         let count = servers.len().max(1);
         let Some(server) = servers.get_mut(asked) else { return };
         match server.view().await {
             Some(view) => {
                 if let Some(leader) = view.leader_id {
-                    course.leads(view.term, leader);
+                    state.record_leader(view.term, leader);
                 }
             }
             None => asked = (asked + 1) % count,
@@ -93,7 +92,7 @@ pub(super) async fn watch_leader(mut servers: Vec<Server>, course: Course) {
 }
 
 /// What the members hold at one revision.
-pub(super) async fn held(inventory: &Inventory, reach: &Reach) -> Result<Held, String> {
+pub(super) async fn hashes(inventory: &Inventory, reach: &Reach) -> Result<MemberHashes, String> {
     let mut servers = connect(inventory, reach).await?;
     let mut held = compare(&mut servers).await?;
     for _ in 1..COMPARISONS {
@@ -106,8 +105,8 @@ pub(super) async fn held(inventory: &Inventory, reach: &Reach) -> Result<Held, S
     Ok(held)
 }
 
-async fn compare(servers: &mut [Server]) -> Result<Held, String> {
-    let mut held = Held::default();
+async fn compare(servers: &mut [Server]) -> Result<MemberHashes, String> {
+    let mut held = MemberHashes::default();
     for server in servers {
         let (revision, hash) = server.hash(held.revision).await?;
         held.revision = revision;

@@ -1,0 +1,123 @@
+//! Lists and rotates the certificates and CAs of a cluster.
+
+use futures::future::join_all;
+
+use crate::cluster::layout::{Layout, Role};
+use crate::cluster::view::CertificateView;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::{Host, Inventory};
+use crate::node::supervisor::rotation::Stage;
+use crate::pki::Token;
+use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
+use crate::protocol::{Measure, Measured, Observed, Read};
+use crate::run::reach::Reach;
+use crate::{Context, distribution, server};
+
+/// The certificates of several hosts.
+#[derive(Debug, Default)]
+pub struct CertificateListing {
+    /// Each certificate with the name of its host.
+    pub certificates: Vec<(String, CertificateView)>,
+    /// Each host that could not be read, with the reason.
+    pub unreachable: Vec<(String, String)>,
+}
+
+/// Options for replacing the CAs.
+#[derive(Clone, Debug, Default)]
+pub struct RotateCaRequest {
+    /// Stops after this stage. Only the built-in node has stages.
+    pub until: Option<Stage>,
+    /// A directory with custom CAs on the first server. Only K3s accepts them.
+    pub ca_dir: Option<String>,
+}
+
+/// The point that a CA rotation reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CaRotation {
+    /// Check mode found nothing to change.
+    Checked,
+    /// The nodes trust both the old and the new CAs.
+    StoppedAfterTrust,
+    /// The servers present certificates of the new CAs, and still trust the old ones.
+    StoppedAfterSign,
+    /// The rotation is complete, and the old CAs are no longer trusted.
+    OldCasDropped,
+    /// The rotation is complete: all nodes were restarted with cross-signed CAs.
+    NodesRestarted,
+}
+
+/// Lists the certificates of all servers and agents.
+pub async fn list(context: &Context) -> Result<CertificateListing, Failure> {
+    let inventory = context.inventory()?;
+    let reach = context.connector(&inventory)?;
+    let is_node = |host: &&Host| matches!(host.role(), Some(Role::Server | Role::Agent));
+    Ok(list_on(&inventory, &reach, inventory.hosts.iter().filter(is_node)).await)
+}
+
+/// Lists the certificates of `hosts` in parallel.
+pub async fn list_on(
+    inventory: &Inventory,
+    reach: &Reach,
+    hosts: impl Iterator<Item = &Host>,
+) -> CertificateListing {
+    let mut listing = CertificateListing::default();
+    let reads = hosts.map(async |host| (&host.name, read(inventory, reach, host).await));
+    for (name, result) in join_all(reads).await {
+        match result {
+            Ok(views) => {
+                listing.certificates.extend(views.into_iter().map(|view| (name.clone(), view)))
+            }
+            Err(reason) => listing.unreachable.push((name.clone(), reason)),
+        }
+    }
+    listing
+}
+
+async fn read(
+    inventory: &Inventory,
+    reach: &Reach,
+    host: &Host,
+) -> Result<Vec<CertificateView>, String> {
+    let session = server::session(reach, host).await;
+    let mut session = session.map_err(|failure| failure.message)?;
+    let facts = server::facts(session.as_mut()).await?;
+    let role = host.role().unwrap_or(Role::Server);
+    let data_dir = Layout::on_host(inventory.distribution, role, &facts).data_dir;
+    let read = Read::Measure(Measure::Certificates { data_dir });
+    let answers = session.read(vec![read]).await.map_err(|error| error.to_string())?;
+    match answers.into_iter().next() {
+        Some(Ok(Observed::Measured(Measured::Certificates(views)))) => Ok(views),
+        Some(Err(error)) => Err(error.to_string()),
+        _ => Err("the executor answers something else".to_owned()),
+    }
+}
+
+/// Issues new certificates to all nodes.
+pub async fn rotate(context: &Context) -> Result<(), Failure> {
+    let outcome = PlaybookRun::new("certificate-rotate.yml", Purpose::Tend).run(context).await?;
+    if !context.options.check {
+        distribution::select(outcome.inventory.distribution).certificates_rotated(&outcome).await?;
+    }
+    ensure_success(&outcome.summary, context.options.check)
+}
+
+/// Replaces the CAs of the running cluster.
+pub async fn rotate_ca(
+    context: &Context,
+    request: &RotateCaRequest,
+) -> Result<CaRotation, Failure> {
+    let inventory = context.inventory()?;
+    reject_pinned_ca(&inventory)?;
+    distribution::select(inventory.distribution).rotate_ca(context, &inventory, request).await
+}
+
+fn reject_pinned_ca(inventory: &Inventory) -> Result<(), Failure> {
+    let Some(token) = &inventory.token else { return Ok(()) };
+    if Token::parse(token.expose()).is_ok_and(|token| token.ca_hash.is_some()) {
+        let message =
+            "the inventory has the token in the full form, whose first part is the CA's hash";
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("give only what stands behind `::server:`; the rest is put before it"));
+    }
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! The client bundle of the built-in node, and its CA rotation in three stages.
+
+use async_trait::async_trait;
+
+use super::Builtin;
+use crate::certificate::{CaRotation, RotateCaRequest};
+use crate::distribution::credentials::Credentials;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::node::supervisor::rotation::Stage;
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
+use crate::secret::Secret;
+use crate::up::ClientCredentials;
+use crate::{Context, bundle, cluster_state};
+
+const TRUST: &str = "certificate-rotate-ca-trust.yml";
+const SIGN: &str = "certificate-rotate-ca-sign.yml";
+const DROP: &str = "certificate-rotate-ca-drop.yml";
+
+#[async_trait(?Send)]
+impl Credentials for Builtin {
+    async fn store_credentials(
+        &self,
+        outcome: &PlaybookOutcome,
+    ) -> Result<ClientCredentials, Failure> {
+        let env = cluster_state::directory(&outcome.inventory.cluster_name)?.join("etcdctl.env");
+        if outcome.summary.changed || !env.exists() {
+            bundle::refresh(&outcome.inventory, &outcome.reach).await?;
+        }
+        Ok(ClientCredentials::EtcdBundle)
+    }
+
+    async fn members_changed(&self, outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        // The bundle lists the endpoints of all members.
+        self.store_credentials(outcome).await.map(drop)
+    }
+
+    async fn certificates_rotated(&self, outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        bundle::refresh(&outcome.inventory, &outcome.reach).await
+    }
+
+    async fn rotate_ca(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        request: &RotateCaRequest,
+    ) -> Result<CaRotation, Failure> {
+        if request.ca_dir.is_some() {
+            let message = "--path is for `distribution: k3s`: this cluster makes its CAs itself";
+            return Err(Failure::new(ExitCode::BadInput, message));
+        }
+        if context.options.check {
+            PlaybookRun::new(TRUST, Purpose::Tend).run_to_success(context).await?;
+            return Ok(CaRotation::Checked);
+        }
+        let cluster = &inventory.cluster_name;
+        context.confirm(&format!("Replace the CAs of cluster {cluster}?"))?;
+        run_stage(context, TRUST).await?;
+        let ca = cluster_state::directory(cluster)?.join("ca.crt");
+        let ca = ca.display();
+        context
+            .observer()
+            .notice(&format!("\nAll nodes believe the old CAs and the new ones. {ca} has both."))?;
+        if request.until == Some(Stage::Trust) {
+            return Ok(CaRotation::StoppedAfterTrust);
+        }
+        context.confirm(&format!(
+            "Do all clients of {cluster} have the new {ca}? From here on they need it"
+        ))?;
+        run_stage(context, SIGN).await?;
+        context.observer().notice("\nAll servers show certificates of the new CAs.")?;
+        if request.until == Some(Stage::Sign) {
+            return Ok(CaRotation::StoppedAfterSign);
+        }
+        context.confirm(&format!(
+            "Do all clients of {cluster} have certificates of the new CA? The old ones end here"
+        ))?;
+        run_stage(context, DROP).await?;
+        Ok(CaRotation::OldCasDropped)
+    }
+
+    async fn check_token_rotation(
+        &self,
+        _context: &Context,
+        _inventory: &Inventory,
+        _new_token: Option<&Secret>,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// Runs one stage on all nodes, and fetches the resulting client bundle.
+async fn run_stage(context: &Context, playbook: &str) -> Result<(), Failure> {
+    let outcome = PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await?;
+    bundle::refresh(&outcome.inventory, &outcome.reach).await
+}

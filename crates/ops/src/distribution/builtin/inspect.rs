@@ -1,0 +1,31 @@
+//! Reads the state of servers that run the built-in node.
+
+use async_trait::async_trait;
+
+use super::Builtin;
+use crate::cluster::view::ClusterView;
+use crate::distribution::inspect::{Inspect, node_address};
+use crate::inventory::Inventory;
+use crate::protocol::{Measure, StoreEndpoint};
+use crate::run::reach::Reach;
+use crate::server::ServerSession;
+
+#[async_trait(?Send)]
+impl Inspect for Builtin {
+    fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
+        let data_dir = server.place.layout.data_dir.clone();
+        StoreEndpoint { data_dir, is_k3s: false, addresses: node_address(server), retry_ms }
+    }
+
+    fn log_request(&self, service: String) -> Measure {
+        Measure::NodeLog { service, is_k3s: false }
+    }
+
+    async fn add_snapshot_status(
+        &self,
+        _inventory: &Inventory,
+        _reach: &Reach,
+        _view: &mut ClusterView,
+    ) {
+    }
+}

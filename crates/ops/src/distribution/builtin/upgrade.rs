@@ -1,0 +1,63 @@
+//! Upgrades of the built-in node, which is a build of this program.
+
+use async_trait::async_trait;
+
+use super::Builtin;
+use crate::Context;
+use crate::cluster::rolling::skew::{Store, Version};
+use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::run::reach::Reach;
+use crate::upgrade::FollowUp;
+
+#[async_trait(?Send)]
+impl Upgrade for Builtin {
+    async fn resolve_target(
+        &self,
+        _context: &Context,
+        inventory: &mut Inventory,
+        to: Option<&str>,
+    ) -> Result<UpgradeTarget, Failure> {
+        let own = crate::version::own();
+        let version = match to {
+            Some(binary) => select_binary(inventory, binary)?,
+            None => own.to_owned(),
+        };
+        let follow_up =
+            (version != own).then(|| FollowUp::UpdateControlNode { version: version.clone() });
+        Ok(UpgradeTarget { version: Some(version), follow_up })
+    }
+
+    fn datastore(&self, _inventory: &Inventory) -> Store {
+        Store::Own
+    }
+
+    async fn check_joining_version(
+        &self,
+        _context: &Context,
+        _inventory: &Inventory,
+        _reach: &Reach,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// Makes the playbook install the build at the path `to`, and returns its version.
+fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
+    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let path = match std::fs::canonicalize(to) {
+        Ok(path) => path,
+        Err(_) if Version::parse(to).is_some() => {
+            return Err(bad(format!("there is no place to get version {to} from"))
+                .hint("give the binary: `--to ./k3sup-rs`"));
+        }
+        Err(error) => return Err(bad(format!("{to}: {error}"))),
+    };
+    let version = crate::version::of_file(&path)
+        .map_err(|error| bad(format!("{to}: {error}")))?
+        .ok_or_else(|| bad(format!("{to} is no build of k3sup-rs")))?;
+    let path = path.to_str().ok_or_else(|| bad(format!("{to}: the path is not UTF-8")))?;
+    inventory.set_extra("upgrade_to", path);
+    Ok(version)
+}

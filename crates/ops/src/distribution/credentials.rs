@@ -1,0 +1,44 @@
+//! Client credentials, and the rotation of certificates and tokens.
+
+use async_trait::async_trait;
+
+use crate::Context;
+use crate::certificate::{CaRotation, RotateCaRequest};
+use crate::error::Failure;
+use crate::inventory::Inventory;
+use crate::playbook_run::PlaybookOutcome;
+use crate::secret::Secret;
+use crate::up::ClientCredentials;
+
+/// Stores and rotates the credentials of a cluster.
+#[async_trait(?Send)]
+pub(crate) trait Credentials {
+    /// Stores the client credentials on the control node after the cluster was brought up.
+    async fn store_credentials(
+        &self,
+        outcome: &PlaybookOutcome,
+    ) -> Result<ClientCredentials, Failure>;
+
+    /// Updates the stored credentials after a node joined or left.
+    async fn members_changed(&self, outcome: &PlaybookOutcome) -> Result<(), Failure>;
+
+    /// Updates the stored credentials after the nodes received new certificates.
+    async fn certificates_rotated(&self, outcome: &PlaybookOutcome) -> Result<(), Failure>;
+
+    /// Replaces the CAs of the running cluster.
+    async fn rotate_ca(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        request: &RotateCaRequest,
+    ) -> Result<CaRotation, Failure>;
+
+    /// Checks that the servers can switch to `new_token`, to the inventory's token, or to a
+    /// generated one. Runs before the new token is stored, which blocks other operations.
+    async fn check_token_rotation(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        new_token: Option<&Secret>,
+    ) -> Result<(), Failure>;
+}

@@ -1,0 +1,33 @@
+//! Access to the store, the log and the snapshot status of servers.
+
+use async_trait::async_trait;
+
+use crate::cluster::view::ClusterView;
+use crate::inventory::Inventory;
+use crate::protocol::{Measure, StoreEndpoint};
+use crate::run::reach::Reach;
+use crate::server::ServerSession;
+
+/// Reads the state of servers.
+#[async_trait(?Send)]
+pub(crate) trait Inspect {
+    /// Returns the endpoint at which the executor on `server` reaches its store member.
+    fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint;
+
+    /// Returns the request for the recent log of `service`.
+    fn log_request(&self, service: String) -> Measure;
+
+    /// Adds the servers' newest snapshots to `view`, unless the nodes report them themselves.
+    async fn add_snapshot_status(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+        view: &mut ClusterView,
+    );
+}
+
+/// Returns the address that the node on `server` listens on, without a port.
+pub(super) fn node_address(server: &ServerSession) -> Vec<String> {
+    let address = server.place.supervisor.rsplit_once(':');
+    address.map(|(address, _)| address.to_owned()).into_iter().collect()
+}

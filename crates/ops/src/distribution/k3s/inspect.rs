@@ -1,0 +1,66 @@
+//! Reads the state of K3s servers.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+
+use super::K3s;
+use crate::cluster::snapshots::SnapshotStanding;
+use crate::cluster::view::ClusterView;
+use crate::distribution::inspect::{Inspect, node_address};
+use crate::inventory::{Host, Inventory};
+use crate::protocol::{Measure, Measured, StoreEndpoint};
+use crate::run::reach::Reach;
+use crate::server::ServerSession;
+
+/// How long a K3s server may take to report its snapshots, which includes listing S3.
+const SNAPSHOTS_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[async_trait(?Send)]
+impl Inspect for K3s {
+    fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
+        // K3s's etcd always listens on loopback: on IPv6's in a cluster without IPv4.
+        let addresses = match server.lab_root {
+            None => vec!["127.0.0.1".to_owned(), "[::1]".to_owned()],
+            Some(_) => node_address(server),
+        };
+        let data_dir = server.place.layout.data_dir.clone();
+        StoreEndpoint { data_dir, is_k3s: true, addresses, retry_ms }
+    }
+
+    fn log_request(&self, service: String) -> Measure {
+        Measure::NodeLog { service, is_k3s: true }
+    }
+
+    async fn add_snapshot_status(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+        view: &mut ClusterView,
+    ) {
+        if !view.members.is_empty() {
+            let each = inventory.servers().map(|host| newest_snapshots(inventory, reach, host));
+            view.snapshots = join_all(each).await.into_iter().flatten().collect();
+        }
+    }
+}
+
+/// Returns the newest snapshots of a K3s server; `None` if it has no member or does not answer.
+async fn newest_snapshots(
+    inventory: &Inventory,
+    reach: &Reach,
+    host: &Host,
+) -> Option<SnapshotStanding> {
+    let ask = async {
+        let mut server = ServerSession::open(inventory, reach, host).await.ok()?;
+        let node = server.place.k3s.clone()?;
+        server.measure(Measure::K3sSnapshots(node)).await.ok()
+    };
+    let Measured::Snapshots(standing) =
+        tokio::time::timeout(SNAPSHOTS_TIMEOUT, ask).await.ok()??
+    else {
+        return None;
+    };
+    Some(SnapshotStanding { node: host.name.clone(), ..*standing? })
+}

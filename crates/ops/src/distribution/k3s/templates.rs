@@ -1,0 +1,48 @@
+//! The templates of K3s.
+
+use serde_json::json;
+
+use super::K3s;
+use crate::cluster::k3s::flags;
+use crate::cluster::layout::Role;
+use crate::distribution::templates::Templates;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Host;
+use crate::render::HostFile;
+use crate::template::{Engine, Var};
+
+impl Templates for K3s {
+    fn template(&self, file: HostFile, role: Option<Role>) -> String {
+        let node = if role == Some(Role::Agent) { "agent" } else { "server" };
+        match file {
+            HostFile::Systemd => "k3s/k3s.service.j2".to_owned(),
+            HostFile::Openrc => "k3s/k3s.openrc.j2".to_owned(),
+            HostFile::Config => format!("k3s/{node}.yaml.j2"),
+            _ => file.template(role),
+        }
+    }
+
+    fn template_vars(&self, host: &Host) -> Result<Vec<(String, Var)>, Failure> {
+        Ok(vec![("k3s_config".to_owned(), k3s_config(host)?)])
+    }
+
+    fn render_note(&self, file: HostFile, host: &Host) -> Option<&'static str> {
+        (file == HostFile::CloudInit && host.vars.get("k3s_version").is_none()).then_some(
+            "note: no `k3s_version` is said: the machine gets what is the newest of its channel on its first \
+             boot, which may be newer than the servers",
+        )
+    }
+}
+
+/// K3s's settings of a host, as its file gets them.
+fn k3s_config(host: &Host) -> Result<Var, Failure> {
+    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name));
+    let config = Engine::new()
+        .evaluate(&json!("{{ config | default({}) }}"), &host.vars)
+        .map_err(|error| bad(error.to_string()))?;
+    let Some(settings) = config.value.as_object() else {
+        return Err(bad("`config` must be a mapping of K3s's settings".to_owned()));
+    };
+    let settings = flags::of_role(host.role().unwrap_or(Role::Server), settings);
+    Ok(Var::data(settings.into(), config.secret))
+}

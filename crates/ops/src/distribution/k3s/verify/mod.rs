@@ -1,0 +1,161 @@
+//! The drill's workload for K3s: objects, created and listed through the Kubernetes API.
+
+mod config_maps;
+mod members;
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use serde_json::Value as Json;
+
+use super::K3s;
+use crate::cluster::view::ClusterView;
+use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
+use crate::error::{ExitCode, Failure};
+use crate::inventory::{Host, Inventory};
+use crate::kube_api::{self, Api};
+use crate::kubeconfig;
+use crate::limits::SUPERVISOR_PORT;
+use crate::run::address::{server_port, server_url};
+use crate::run::reach::Reach;
+use crate::run::said_address;
+use crate::template::Engine;
+use crate::verify::{DrillState, Endpoints};
+use config_maps::{ConfigMaps, NAMESPACE};
+
+#[async_trait(?Send)]
+impl Verify for K3s {
+    async fn open_workload(
+        &self,
+        inventory: &Inventory,
+        view: &ClusterView,
+        reach: &Reach,
+    ) -> Result<Box<dyn Workload>, Failure> {
+        if view.members.is_empty() {
+            let message =
+                "the servers are no members of an etcd of their own: their data is elsewhere";
+            return Err(Failure::new(ExitCode::Refused, message)
+                .hint("the drill is about K3s's embedded etcd; nothing was stopped"));
+        }
+        let config = kubeconfig::fetch(inventory, reach, &inventory.cluster_name, None).await?;
+        let workload = ApiWorkload::new(inventory, view, &config)?;
+        workload.create_namespace().await?;
+        Ok(Box::new(workload))
+    }
+}
+
+struct ApiWorkload {
+    http: reqwest::Client,
+    endpoints: Endpoints,
+}
+
+impl ApiWorkload {
+    fn new(inventory: &Inventory, view: &ClusterView, kubeconfig: &Json) -> Result<Self, Failure> {
+        let engine = Engine::new();
+        let http =
+            kube_api::client(kubeconfig).map_err(|why| Failure::new(ExitCode::Error, why))?;
+        let own = |host: &Host| {
+            // The address that the API server's certificate has for sure.
+            let node = view.nodes.iter().find(|node| node.name == host.name);
+            let address = node.map(|node| node.internal_ip.clone());
+            let address = address.filter(|address| !address.is_empty());
+            let said = || said_address(&engine, &host.name, &host.vars);
+            vec![server_url(&address.unwrap_or_else(said), server_port(&engine, &host.vars))]
+        };
+        Ok(Self { http, endpoints: Endpoints::new(inventory, SUPERVISOR_PORT, own) })
+    }
+
+    async fn create_namespace(&self) -> Result<(), Failure> {
+        let urls = self.endpoints.servers.iter().flat_map(|(_, urls)| urls);
+        let servers: Vec<_> = urls.map(|url| ConfigMaps(Api::at(&self.http, url))).collect();
+        config_maps::prepare(&servers).await.map_err(|why| {
+            let message = format!("cannot write through the Kubernetes API\n{why}");
+            Failure::new(ExitCode::Unreachable, message)
+                .hint("this machine must reach the servers' API port; nothing was stopped")
+        })
+    }
+}
+
+#[async_trait(?Send)]
+impl Workload for ApiWorkload {
+    fn endpoints(&self) -> &Endpoints {
+        &self.endpoints
+    }
+
+    fn connect(&self, urls: &[String]) -> Result<Box<dyn StoreClient>, Failure> {
+        let url = urls.first().map_or("", String::as_str);
+        Ok(Box::new(ConfigMaps(Api::at(&self.http, url))))
+    }
+
+    fn replicas(&self, _view: &ClusterView) -> Vec<(String, Vec<String>)> {
+        self.endpoints.servers.clone()
+    }
+
+    fn leftovers(&self) -> String {
+        format!("the objects in the namespace `{NAMESPACE}`")
+    }
+
+    async fn watch_leader(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+        state: DrillState,
+    ) -> Result<BoxFuture<'static, ()>, Failure> {
+        let servers = members::connect(inventory, reach).await;
+        let servers = servers.map_err(|why| Failure::new(ExitCode::Unreachable, why))?;
+        Ok(Box::pin(members::watch_leader(servers, state)))
+    }
+
+    async fn compare_members(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+        _view: &ClusterView,
+    ) -> Result<Comparison, String> {
+        // Every API server has already returned all acknowledged writes, so a failure is no error.
+        Ok(members::hashes(inventory, reach)
+            .await
+            .map_or_else(Comparison::Skipped, Comparison::Done))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::view::NodeView;
+    use crate::testing::inventory_of;
+
+    #[test]
+    fn the_api_is_asked_where_its_certificate_says_and_through_what_balances_it() {
+        let inventory = inventory_of(
+            "servers:\n  hosts: {s1: {ansible_host: 203.0.113.1}, s2: {ansible_host: 10.0.0.2}}\n  \
+             vars: {config: {https-listen-port: 7443}}\nloadbalancers:\n  hosts:\n    \
+             lb1: {ansible_host: 10.0.0.8, loadbalancer_vip: 'fd00::9/64'}\n    \
+             lb2: {ansible_host: 10.0.0.7, loadbalancer_vip: 'fd00::9/64'}\n    \
+             lb3: {ansible_host: 10.0.0.6, loadbalancer_ports: [2379]}\n",
+        );
+        let node = NodeView {
+            name: "s1".to_owned(),
+            internal_ip: "10.0.0.1".to_owned(),
+            ..NodeView::default()
+        };
+        let view = ClusterView { nodes: vec![node], ..ClusterView::default() };
+        let ca = crate::pki::Authority::create("test").unwrap().pair().clone();
+        let data = |text: &str| {
+            use base64::Engine as _;
+            base64::engine::general_purpose::STANDARD.encode(text)
+        };
+        let kubeconfig = serde_json::json!({
+            "clusters": [{ "cluster": { "certificate-authority-data": data(&ca.certificate) } }],
+            "users": [{ "user": {
+                "client-certificate-data": data(&ca.certificate),
+                "client-key-data": data(ca.key.expose()),
+            } }],
+        });
+        let endpoints = ApiWorkload::new(&inventory, &view, &kubeconfig).unwrap().endpoints;
+        let urls: Vec<&str> = endpoints.servers.iter().map(|(_, urls)| urls[0].as_str()).collect();
+        assert_eq!(urls, ["https://10.0.0.1:7443", "https://10.0.0.2:7443"]);
+        assert_eq!(endpoints.balancers, ["https://[fd00::9]:6443"]);
+        let wrong = ApiWorkload::new(&inventory, &view, &serde_json::json!({})).err().unwrap();
+        assert!(wrong.message.contains("certificate-authority-data"), "{}", wrong.message);
+    }
+}

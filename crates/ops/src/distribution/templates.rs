@@ -1,0 +1,19 @@
+//! The templates of the files on a host.
+
+use crate::cluster::layout::Role;
+use crate::error::Failure;
+use crate::inventory::Host;
+use crate::render::HostFile;
+use crate::template::Var;
+
+/// Selects templates and their variables.
+pub(crate) trait Templates {
+    /// Returns the template of `file` on a host with `role`.
+    fn template(&self, file: HostFile, role: Option<Role>) -> String;
+
+    /// Returns the variables that the playbooks would set for the templates of `host`.
+    fn template_vars(&self, host: &Host) -> Result<Vec<(String, Var)>, Failure>;
+
+    /// Returns a caveat about `file` as rendered for `host`.
+    fn render_note(&self, file: HostFile, host: &Host) -> Option<&'static str>;
+}

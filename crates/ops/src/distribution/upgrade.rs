@@ -1,0 +1,41 @@
+//! Version selection and version skew.
+
+use async_trait::async_trait;
+
+use crate::Context;
+use crate::cluster::rolling::skew::Store;
+use crate::error::Failure;
+use crate::inventory::Inventory;
+use crate::run::reach::Reach;
+use crate::upgrade::FollowUp;
+
+/// The result of resolving the version to upgrade to.
+pub(crate) struct UpgradeTarget {
+    /// The version, if it can be known before the hosts are read.
+    pub(crate) version: Option<String>,
+    /// What the user must do after an upgrade to an explicitly requested version.
+    pub(crate) follow_up: Option<FollowUp>,
+}
+
+/// Selects and checks the versions of nodes.
+#[async_trait(?Send)]
+pub(crate) trait Upgrade {
+    /// Resolves `to`, and sets the variables in `inventory` that make the playbook install it.
+    async fn resolve_target(
+        &self,
+        context: &Context,
+        inventory: &mut Inventory,
+        to: Option<&str>,
+    ) -> Result<UpgradeTarget, Failure>;
+
+    /// Returns the kind of datastore, which determines the allowed version skew.
+    fn datastore(&self, inventory: &Inventory) -> Store;
+
+    /// Checks that a node with the version in `inventory` may join the running cluster.
+    async fn check_joining_version(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        reach: &Reach,
+    ) -> Result<(), Failure>;
+}

@@ -1,0 +1,77 @@
+//! A minimal client of the Kubernetes API.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{Method, header};
+use serde_json::Value as Json;
+
+use crate::error::chain;
+use crate::pki::{KeyPairPem, tls};
+use crate::secret::Secret;
+
+/// How long one try may take before the next server is tried: K3s gives its etcd as long to find a leader.
+pub(crate) const TRY: Duration = Duration::from_secs(5);
+
+/// The API server of one server, or of what stands for it.
+pub(crate) struct Api {
+    http: reqwest::Client,
+    pub(crate) url: String,
+}
+
+/// A client with the credentials of a kubeconfig, of which this program's own has one cluster and one user.
+pub(crate) fn client(kubeconfig: &Json) -> Result<reqwest::Client, String> {
+    let data = |path: &str| {
+        let text = kubeconfig.pointer(path).and_then(Json::as_str);
+        let text = text.ok_or_else(|| format!("the kubeconfig has no {path}"))?;
+        let bytes = STANDARD.decode(text).map_err(|error| format!("{path}: {error}"))?;
+        String::from_utf8(bytes).map_err(|error| format!("{path}: {error}"))
+    };
+    let ca = data("/clusters/0/cluster/certificate-authority-data")?;
+    let pair = KeyPairPem {
+        certificate: data("/users/0/user/client-certificate-data")?,
+        key: Secret::new(data("/users/0/user/client-key-data")?),
+    };
+    let tls = tls::client(&ca, Some(&pair), &[]).map_err(|error| error.to_string())?;
+    reqwest::Client::builder()
+        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+        .http1_only()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .build()
+        .map_err(|error| chain(&error))
+}
+
+impl Api {
+    /// The API at `url` (`https://host:port`).
+    pub(crate) fn at(http: &reqwest::Client, url: &str) -> Self {
+        Self { http: http.clone(), url: url.to_owned() }
+    }
+
+    /// What the API has at `path`: the answer's status and what it says.
+    pub(crate) async fn get(&self, path: &str) -> Result<(u16, Json), String> {
+        self.ask(Method::GET, path, None, TRY).await
+    }
+
+    /// The status of an answer, and what it says as JSON.
+    pub(crate) async fn ask(
+        &self,
+        method: Method,
+        path: &str,
+        object: Option<&Json>,
+        limit: Duration,
+    ) -> Result<(u16, Json), String> {
+        let mut request = self.http.request(method, format!("{}{path}", self.url)).timeout(limit);
+        if let Some(object) = object {
+            let text = object.to_string();
+            request = request.header(header::CONTENT_TYPE, "application/json").body(text);
+        }
+        let answer = request.send().await.map_err(|error| chain(&error))?;
+        let status = answer.status().as_u16();
+        let body = answer.bytes().await.map_err(|error| chain(&error))?;
+        // What is not JSON says nothing but its status.
+        Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
+    }
+}

@@ -1,0 +1,66 @@
+//! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
+
+use crate::Context;
+use crate::error::Failure;
+use crate::playbook_run::{PlaybookRun, Purpose};
+
+/// Options for rebooting hosts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RebootRequest {
+    /// Also reboots hosts that do not need it.
+    pub all: bool,
+}
+
+/// Options for upgrading the operating system.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OsUpgradeRequest {
+    /// Reboots no host, even if its new packages require it.
+    pub no_reboot: bool,
+}
+
+/// Restarts the nodes, the leader last.
+pub async fn restart(context: &Context) -> Result<(), Failure> {
+    if !context.options.check {
+        let inventory = context.inventory()?;
+        let which = context.options.limit.as_deref().map_or("all nodes", |limit| limit);
+        let question = format!("Restart {which} of cluster {}?", inventory.cluster_name);
+        context.confirm(&question)?;
+    }
+    PlaybookRun::new("restart.yml", Purpose::Tend).run_to_success(context).await.map(drop)
+}
+
+/// Reboots the hosts that need it.
+pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Failure> {
+    let mut inventory = context.inventory()?;
+    if !context.options.check {
+        let which = context.options.limit.as_deref().unwrap_or("hosts");
+        let need = if request.all { "" } else { " that need it" };
+        let name = &inventory.cluster_name;
+        let question = format!("Reboot the {which} of cluster {name}{need}, one after another?");
+        context.confirm(&question)?;
+    }
+    inventory.set_extra("reboot_all", request.all);
+    PlaybookRun::new("reboot.yml", Purpose::Tend)
+        .on(inventory)
+        .run_to_success(context)
+        .await
+        .map(drop)
+}
+
+/// Upgrades the packages and kernels of the hosts.
+pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<(), Failure> {
+    let mut inventory = context.inventory()?;
+    if !context.options.check {
+        let which = context.options.limit.as_deref().unwrap_or("hosts");
+        let reboot = if request.no_reboot { "" } else { ", with reboots where they are needed" };
+        let name = &inventory.cluster_name;
+        let question = format!("Upgrade all packages of the {which} of cluster {name}{reboot}?");
+        context.confirm(&question)?;
+    }
+    inventory.set_extra("reboot_never", request.no_reboot);
+    PlaybookRun::new("os-upgrade.yml", Purpose::Tend)
+        .on(inventory)
+        .run_to_success(context)
+        .await
+        .map(drop)
+}

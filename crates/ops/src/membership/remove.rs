@@ -1,0 +1,36 @@
+//! Removes a node from the cluster permanently.
+
+use super::{LeavingNode, assess, converge, report_pending_changes};
+use crate::Context;
+use crate::error::Failure;
+use crate::inventory::Place;
+
+/// The result of removing a node.
+#[derive(Debug)]
+pub struct RemoveOutcome {
+    /// The lines of the inventory that still name the node.
+    pub inventory_lines: Vec<Place>,
+}
+
+/// Removes the member and node called `name`, and deletes its data if its host is reachable.
+pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Failure> {
+    let node = assess(context, name).await?;
+    if !context.options.check {
+        context.confirm(&question(&node))?;
+    }
+    let mut changed = node.leave(context, "remove.yml").await?;
+    changed |= converge(context, node.inventory.clone().without(name)).await?;
+    report_pending_changes(context, changed)?;
+    Ok(RemoveOutcome { inventory_lines: node.inventory.places_of(name) })
+}
+
+fn question(node: &LeavingNode) -> String {
+    let left = match (&node.leaving.member, node.leaving.voters_left) {
+        (None, _) => String::new(),
+        (Some(_), voters) => {
+            format!("; {voters} voters are left, which survive {} failures", node.leaving.survives)
+        }
+    };
+    let data = if node.reachable { " and ALL ITS DATA" } else { " (its host cannot be reached)" };
+    format!("Remove {}{data} from cluster {}{left}?", node.describe(), node.inventory.cluster_name)
+}

@@ -1,0 +1,31 @@
+//! Removes nodes and all their data from hosts.
+
+use crate::Context;
+use crate::cluster::layout::Role;
+use crate::error::Failure;
+use crate::inventory::Host;
+use crate::playbook_run::{PlaybookRun, Purpose};
+
+/// Asks for confirmation, then returns the hosts to the state they had before `up`.
+pub async fn reset(context: &Context) -> Result<(), Failure> {
+    let inventory = context.inventory()?;
+    if !context.options.check {
+        let which = context.options.limit.as_deref().map_or_else(
+            || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
+            |limit| format!("the hosts of `{limit}`"),
+        );
+        let question = format!(
+            "Stop the nodes of cluster {} on {which} and remove ALL THEIR DATA?",
+            inventory.cluster_name
+        );
+        context.confirm(&question)?;
+    }
+    // With all its nodes the cluster is meant to end: nothing is left whose quorum could be lost.
+    let whole = context.options.limit.as_deref().is_none_or(|limit| {
+        let chosen = inventory.select(limit).unwrap_or_default();
+        let is_node = |host: &&Host| matches!(host.role, Some(Role::Server | Role::Agent));
+        inventory.hosts.iter().filter(is_node).all(|node| chosen.contains(&node.name))
+    });
+    let playbook = PlaybookRun::new("reset.yml", Purpose::Reset { whole });
+    playbook.on(inventory).run_to_success(context).await.map(drop)
+}

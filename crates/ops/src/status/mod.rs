@@ -1,0 +1,57 @@
+//! Reads the state of a cluster: members, leader, quorum, certificates and nodes.
+
+mod monitor;
+mod outage;
+
+pub use monitor::{Monitor, Sample};
+
+use crate::cluster::view::ClusterView;
+use crate::error::{ExitCode, Failure};
+use crate::{Context, distribution, server};
+
+/// Returns the cluster as the first server that answers sees it. If none answers, the error
+/// explains the state of each.
+pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
+    let inventory = context.inventory()?;
+    let reach = context.connector(&inventory)?;
+    let mut view = match server::find_active(&inventory, &reach).await {
+        Ok(server) => server.view,
+        Err(failure) => {
+            return Err(
+                outage::explain(failure, &inventory, &reach, &inventory_flag(context)).await
+            );
+        }
+    };
+    distribution::select(inventory.distribution)
+        .add_snapshot_status(&inventory, &reach, &mut view)
+        .await;
+    Ok(view)
+}
+
+/// Returns an error if the cluster has no leader or its store has an alarm.
+pub fn ensure_writable(context: &Context, view: &ClusterView) -> Result<(), Failure> {
+    let flags = inventory_flag(context);
+    let failure = |message: &str| Failure::new(ExitCode::Error, message);
+    if view.leader_id.is_none() {
+        return Err(failure("the cluster has no leader that a quorum follows")
+            .hint("start the servers that are down: `k3sup-rs up` with the same inventory"));
+    }
+    match view.alarms.iter().find(|alarm| !alarm.starts_with("NOSPACE")) {
+        Some(alarm) => Err(failure(&format!("the store has the alarm {alarm}"))
+            .hint(format!("k3sup-rs doctor {flags} says what to do"))),
+        None if view.alarms.is_empty() => Ok(()),
+        None => Err(failure(
+            "the store refuses all writes: it has reached its quota, or a disk is full",
+        )
+        .hint(defrag_hint(&flags))),
+    }
+}
+
+fn defrag_hint(flags: &str) -> String {
+    format!("compact, defragment and clear the alarm: k3sup-rs defrag {flags}")
+}
+
+/// Returns the `-i` argument for suggested commands.
+fn inventory_flag(context: &Context) -> String {
+    format!("-i {}", shell_words::quote(&context.options.inventory.to_string_lossy()))
+}

@@ -1,0 +1,43 @@
+//! Brings a cluster up, from whatever state its hosts are in.
+
+use std::path::PathBuf;
+
+use crate::error::Failure;
+use crate::inventory::Inventory;
+use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::{Context, distribution};
+
+/// The playbook that brings a cluster up.
+pub const PLAYBOOK: &str = "site.yml";
+
+/// A cluster that is up.
+pub struct UpOutcome {
+    /// Its inventory.
+    pub inventory: Inventory,
+    /// The credentials stored on the control node; `None` in check mode.
+    pub credentials: Option<ClientCredentials>,
+}
+
+/// The credentials with which clients on the control node reach a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientCredentials {
+    /// The administrator's kubeconfig at this path.
+    Kubeconfig(PathBuf),
+    /// Certificates and an `etcdctl.env` in the cluster's state directory.
+    EtcdBundle,
+}
+
+/// Brings the cluster up and stores the credentials for its clients.
+pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
+    let outcome = PlaybookRun::new(PLAYBOOK, Purpose::Up).run_to_success(context).await?;
+    let credentials = if context.options.check {
+        None
+    } else {
+        Some(
+            distribution::select(outcome.inventory.distribution)
+                .store_credentials(&outcome)
+                .await?,
+        )
+    };
+    Ok(UpOutcome { inventory: outcome.inventory, credentials })
+}

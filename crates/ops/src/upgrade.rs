@@ -1,0 +1,84 @@
+//! Upgrades the nodes of a cluster, one server at a time.
+
+use crate::cluster::rolling::skew::{self, NodeVersion};
+use crate::cluster::view::ClusterView;
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::membership::refused;
+use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::run::reach::fleet;
+use crate::secret::Secret;
+use crate::{Context, distribution, server};
+
+/// The version to upgrade to.
+#[derive(Clone, Debug, Default)]
+pub struct UpgradeRequest {
+    /// A binary on the control node, or a version or channel of K3s. `None` selects this program's
+    /// own build, or the K3s that the inventory names.
+    pub to: Option<String>,
+}
+
+/// A step that remains for the user after an upgrade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FollowUp {
+    /// The inventory still names the previous version, which `up` would install.
+    UpdateInventory,
+    /// The nodes run another version than this program.
+    UpdateControlNode {
+        /// The version of the nodes.
+        version: String,
+    },
+}
+
+/// Checks the version skew, asks for confirmation, and upgrades the nodes.
+pub async fn upgrade(
+    context: &Context,
+    request: &UpgradeRequest,
+) -> Result<Option<FollowUp>, Failure> {
+    let options = &context.options;
+    let mut inventory = context.inventory()?;
+    let distribution = distribution::select(inventory.distribution);
+    let target =
+        distribution.resolve_target(context, &mut inventory, request.to.as_deref()).await?;
+    let reach = context.connector(&inventory)?;
+    let view = server::wait_for_active(context, &inventory, &reach)
+        .await
+        .map_err(|failure| {
+            failure.hint("`k3sup-rs up` starts what is down; an upgrade wants a cluster that works")
+        })?
+        .view;
+    if let Some(version) = &target.version {
+        let nodes = versions(&inventory, &view, options.limit.as_deref(), version)?;
+        skew::judge(distribution.datastore(&inventory), &nodes)
+            .map_err(|finding| refused(&finding))?;
+    }
+    if !options.check {
+        let which = options.limit.as_deref().unwrap_or("all nodes");
+        let to = target.version.as_deref().unwrap_or("the K3s of the inventory");
+        context
+            .confirm(&format!("Upgrade {which} of cluster {} to {to}?", inventory.cluster_name))?;
+    }
+    PlaybookRun::new("upgrade.yml", Purpose::Tend).on(inventory).run_to_success(context).await?;
+    Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
+}
+
+/// The nodes that are there: those inside `--limit` go to `target`.
+fn versions(
+    inventory: &Inventory,
+    view: &ClusterView,
+    limit: Option<&str>,
+    target: &str,
+) -> Result<Vec<NodeVersion>, Failure> {
+    let bad = |why| Failure::new(ExitCode::BadInput, format!("--limit: {why}"));
+    let select = |pattern| fleet(inventory, Secret::default()).select(pattern).map_err(bad);
+    let limit = limit.map(select).transpose()?;
+    let goes = |name: &String| limit.as_ref().is_none_or(|names| names.contains(name));
+    let ready = view.nodes.iter().filter(|node| node.ready);
+    let versions = ready.map(|node| NodeVersion {
+        node: node.name.clone(),
+        is_server: node.roles.iter().any(|role| role == "control-plane" || role == "etcd"),
+        now: Some(node.version.clone()),
+        to: goes(&node.name).then(|| target.to_owned()),
+    });
+    Ok(versions.collect())
+}

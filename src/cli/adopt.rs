@@ -1,0 +1,65 @@
+//! `k3sup-rs adopt`: the inventory of a K3s cluster that somebody else made.
+
+use std::path::PathBuf;
+
+use super::ask::Passwords;
+use super::observer::Terminal;
+use super::output;
+use crate::error::Failure;
+use crate::ops::adopt::{AdoptRequest, adopt};
+use crate::ops::{Context, RunOptions};
+use crate::report;
+
+/// Which hosts, and where the inventory goes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs adopt 10.0.0.1                          one server knows the others
+  k3sup-rs adopt ops@10.0.0.1 -i ~/.ssh/cluster -K   with a key, and a password for sudo
+  k3sup-rs adopt 10.0.0.1 203.0.113.7 -o prod.yaml   also a node with another address from here
+
+Nothing is changed on the hosts. `up` with the inventory changes nothing either, until it says
+something else than the hosts do.")]
+pub struct Args {
+    /// Hosts of the cluster, `[USER@]HOST[:PORT]`: at least one
+    #[arg(required = true, value_name = "HOST")]
+    hosts: Vec<String>,
+    /// File for the inventory
+    #[arg(long = "file", short = 'o', default_value = "inventory.yaml", value_name = "FILE")]
+    file: PathBuf,
+    /// Replace the file if it is there
+    #[arg(long)]
+    overwrite: bool,
+    /// Name of the cluster: its token is kept by it [default: that of the file]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// User to log in as
+    #[arg(long, short, value_name = "USER")]
+    user: Option<String>,
+    /// Port of SSH
+    #[arg(long, short, value_name = "PORT")]
+    port: Option<u16>,
+    /// Private key to log in with
+    #[arg(long, short, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// More arguments of ssh, such as `-J jump.example.com`
+    #[arg(long = "ssh-args", value_name = "ARGS", allow_hyphen_values = true)]
+    more_of_ssh: Option<String>,
+    #[command(flatten)]
+    passwords: Passwords,
+    /// Binaries for hosts on which this one does not run: `k3sup-rs-aarch64` and the like
+    #[arg(long, value_name = "DIR", env = "K3SUP_BIN_DIR")]
+    bin_dir: Option<PathBuf>,
+}
+
+/// Adopts the cluster and prints a summary.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let Args { hosts, file, overwrite, name, user, port, identity, passwords, .. } = args;
+    let ssh_args = args.more_of_ssh;
+    let request = AdoptRequest { hosts, overwrite, name, user, port, identity, ssh_args };
+    let mut options = RunOptions::new(&file);
+    options.bin_dir = args.bin_dir;
+    let context = Context::new(options, Terminal { passwords, ..Terminal::default() });
+    let outcome = adopt(&context, &request).await?;
+    output::line(&report::adopt::summary(&file.display().to_string(), &outcome))
+}

@@ -1,0 +1,62 @@
+//! `k3sup-rs defrag`: frees the store's unused space and clears its NOSPACE alarm.
+
+use std::time::Duration;
+
+use super::output::{self, Format};
+use super::target::Target;
+use crate::error::Failure;
+use crate::ops::defrag::{Defrag, DefragRequest};
+use crate::report;
+
+/// Which cluster, and how patient to be.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs defrag -i inventory.yaml --check          each member's size and quota; changes nothing
+  k3sup-rs defrag -i inventory.yaml                  repair a full store, or shrink one that has grown
+  k3sup-rs defrag -i inventory.yaml --yes --output json
+
+Drops the store's history, defragments one member at a time with the leader last, and clears the NOSPACE
+alarm. No key is deleted. It also works while K3s keeps crashing because the store is full.
+
+Ends with 1 when the live data alone fills the quota, and with 6 when it would not be safe.")]
+pub struct Args {
+    #[command(flatten)]
+    target: Target,
+    /// How long to retry each step while a member is unavailable
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    timeout: u64,
+    /// Go on although a voting member is down
+    #[arg(long)]
+    force: bool,
+    /// Only show the members and what would be done; ends with 7
+    #[arg(long, short = 'C')]
+    check: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// Take the lock although another operator holds it
+    #[arg(long)]
+    break_lock: bool,
+    /// How to show it
+    #[arg(long, short, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// Inspects the members, asks, and repairs the store under the cluster's lock.
+pub(super) async fn run(args: Args) -> Result<(), Failure> {
+    let mut context = args.target.context(args.output);
+    context.options.check = args.check;
+    context.options.assume_yes = args.yes;
+    context.options.break_lock = args.break_lock;
+    let request = DefragRequest { timeout: Duration::from_secs(args.timeout), force: args.force };
+    let defrag = Defrag::prepare(&context, request).await?;
+    if args.output == Format::Text {
+        output::line(&report::defrag::plan(&defrag.report()))?;
+    }
+    let outcome = defrag.run().await?;
+    if args.output == Format::Json {
+        output::json(&outcome.report)?;
+    }
+    outcome.result
+}

@@ -1,0 +1,47 @@
+//! `k3sup-rs ready`: waits until a cluster can be used, by its kubeconfig alone.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::cli::observer::Terminal;
+use crate::cli::output;
+use crate::error::Failure;
+use crate::ops::Silent;
+use crate::ops::ready::{ReadyRequest, wait};
+
+/// Which cluster, and how long.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs ready --context home
+  k3sup-rs ready --kubeconfig ./kubeconfig --attempts 100 --pause 3s
+
+kubectl is not needed.")]
+pub struct Args {
+    /// The kubeconfig [default: ~/.kube/config]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Its context
+    #[arg(long, default_value = "default", value_name = "NAME")]
+    context: String,
+    /// How often to look
+    #[arg(long, default_value_t = 25, value_name = "COUNT")]
+    attempts: u32,
+    /// How long to wait before the next look
+    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = humantime::parse_duration)]
+    pause: Duration,
+    /// Say nothing but how it ends
+    #[arg(long)]
+    quiet: bool,
+}
+
+/// Looks until all is ready.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let Args { kubeconfig, context, attempts, pause, quiet } = args;
+    let request = ReadyRequest { kubeconfig, context, attempts, pause };
+    if quiet {
+        return wait(&Silent, &request).await;
+    }
+    wait(&Terminal::default(), &request).await?;
+    output::line("all nodes are ready")
+}

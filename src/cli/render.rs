@@ -1,0 +1,112 @@
+//! `k3sup-rs render`: a file as a host would get it, without touching the host.
+
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+
+use super::inventory::InventoryArgs;
+use super::observer::Terminal;
+use super::output;
+use crate::error::Failure;
+use crate::ops::inventory_source::DEFAULT_INVENTORY;
+use crate::ops::render::{HostFile, RenderRequest, render};
+use crate::ops::{Context, RunOptions};
+
+/// What to print, and for which host.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs render haproxy -i inventory.yaml
+  k3sup-rs render keepalived -i inventory.yaml --host lb2 -e loadbalancer_interface=eth1
+  k3sup-rs render config -i inventory.yaml --host server1
+  k3sup-rs render cloud-init -i inventory.yaml --host agent7 --with-token > user-data
+
+What only the host knows is assumed: no data yet, Debian, systemd. Say otherwise with -e, for example
+-e ansible_os_family=Alpine.")]
+pub struct Args {
+    /// What to print
+    what: What,
+    #[command(flatten)]
+    inventory: InventoryArgs,
+    /// For this host; not needed when only one comes into question
+    #[arg(long)]
+    host: Option<String>,
+    /// Leave the token and other secrets in the output
+    #[arg(long)]
+    with_token: bool,
+    /// cloud-init, k3os: this server founds the cluster instead of joining it
+    #[arg(long)]
+    first: bool,
+    /// Templates here win over the built-in ones
+    #[arg(long, value_name = "DIR")]
+    playbook_dir: Option<PathBuf>,
+}
+
+/// What can be printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum What {
+    /// HAProxy's configuration on a load balancer
+    Haproxy,
+    /// keepalived's configuration on a load balancer
+    Keepalived,
+    /// nginx's configuration on a load balancer
+    Nginx,
+    /// kube-vip's manifest, for K3s
+    KubeVip,
+    /// The manifest of the jobs that watch K3s's snapshots
+    SnapshotMonitor,
+    /// The node's unit for systemd
+    Systemd,
+    /// The node's init script for OpenRC
+    Openrc,
+    /// The node's config.yaml
+    Config,
+    /// User data for a machine that joins by itself on its first boot
+    CloudInit,
+    /// The same for k3OS
+    K3os,
+}
+
+impl What {
+    fn file(self) -> HostFile {
+        match self {
+            Self::Haproxy => HostFile::Haproxy,
+            Self::Keepalived => HostFile::Keepalived,
+            Self::Nginx => HostFile::Nginx,
+            Self::KubeVip => HostFile::KubeVip,
+            Self::SnapshotMonitor => HostFile::SnapshotMonitor,
+            Self::Systemd => HostFile::Systemd,
+            Self::Openrc => HostFile::Openrc,
+            Self::Config => HostFile::Config,
+            Self::CloudInit => HostFile::CloudInit,
+            Self::K3os => HostFile::K3os,
+        }
+    }
+}
+
+/// Prints the file.
+pub fn run(args: &Args) -> Result<(), Failure> {
+    let inventory = args.inventory.load()?;
+    let mut options = RunOptions::new(DEFAULT_INVENTORY);
+    options.playbook_dir.clone_from(&args.playbook_dir);
+    let request = RenderRequest {
+        file: args.what.file(),
+        host: args.host.clone(),
+        with_token: args.with_token,
+        first: args.first,
+    };
+    let text = render(&Context::new(options, Terminal::default()), &inventory, &request)?;
+    output::write_all(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_name_files_as_the_command_line_does() {
+        for what in What::value_variants() {
+            assert_eq!(what.to_possible_value().unwrap().get_name(), what.file().name());
+        }
+    }
+}

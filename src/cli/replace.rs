@@ -1,0 +1,56 @@
+//! `k3sup-rs replace NODE`: a fresh node in the place of one that is dead or damaged.
+
+use super::playbook::RunArgs;
+use super::remove::{REJOIN_WARNING, print_inventory_edit};
+use crate::error::Failure;
+use crate::ops::Preflight;
+use crate::ops::membership::{ReplaceRequest, Replacement, replace};
+
+/// Which node is replaced, and by what.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs replace server2 -i inventory.yaml                    the same host, with fresh data
+  k3sup-rs replace server2 -i inventory.yaml --with 10.0.0.12   the same name on a new host
+  k3sup-rs replace server2 -i inventory.yaml --with server4     another host of the inventory
+
+The old member and node go, what data can be reached is set aside (not removed), and the new one joins as
+a learner and then votes. With another host, and the old one working, the new one joins first. Load
+balancers and `server:` of the others follow. It is refused when it would cost quorum. Killed in the
+middle: run it again.")]
+pub struct Args {
+    /// The node
+    pub node: String,
+    /// A new address for it, or the name of another host of the inventory
+    #[arg(long, value_name = "HOST")]
+    pub with: Option<String>,
+    /// Do not look whether the host that joins is fit
+    #[arg(long)]
+    pub skip_preflight: bool,
+    /// Go on although such a check refuses (a slow disk, a wrong clock, a port that is not reached)
+    #[arg(long)]
+    pub force: bool,
+    /// How to run
+    #[command(flatten)]
+    pub run: RunArgs,
+}
+
+/// Replaces the node and prints what must change in the inventory.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let preflight = Preflight { skip: args.skip_preflight, force: args.force };
+    let request = ReplaceRequest { node: args.node, with: args.with, preflight };
+    let outcome = replace(&args.run.context(), &request).await?;
+    let node = request.node;
+    let (heading, advice) = match outcome.replacement {
+        Replacement::SameHost => return Ok(()),
+        Replacement::Address(address) => (
+            format!("{node} is at {address} now. Say so in the inventory:"),
+            format!("there `ansible_host: {address}`"),
+        ),
+        Replacement::Host(name) => (
+            format!("{name} has taken the place of {node}. Take that out of the inventory:"),
+            REJOIN_WARNING.to_owned(),
+        ),
+    };
+    print_inventory_edit(&args.run, &heading, &outcome.inventory_lines, &advice)
+}

@@ -1,0 +1,66 @@
+//! `k3sup-rs secrets-encrypt`: whether a K3s cluster's Secrets are encrypted in its store, turning that on,
+//! and new keys.
+
+use super::output::{self, Format};
+use super::playbook::RunArgs;
+use super::target::Target;
+use crate::error::Failure;
+use crate::ops::secrets_encrypt;
+use crate::report;
+
+/// What to do.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Say whether Secrets are encrypted, and whether all servers have the same keys
+    Status(Status),
+    /// Encrypt the Secrets of a cluster that runs without
+    Enable(Change),
+    /// Make a new key, and write all Secrets with it
+    RotateKeys(Change),
+}
+
+/// Which cluster, and how to show it.
+#[derive(Debug, clap::Args)]
+pub struct Status {
+    #[command(flatten)]
+    target: Target,
+    /// How to show it
+    #[arg(long, short, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// How to change it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs secrets-encrypt enable -i inventory.yaml          after `secrets-encryption: true` in `config` of the servers
+  k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml
+  k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml --check    what would be done
+
+Servers are restarted one after another, each when the others can do without it. Killed at any point: run it
+again. A snapshot of before has the Secrets as they were: docs/operations/secrets.md")]
+pub struct Change {
+    /// How to run
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+/// Runs a command on the cluster's encryption.
+pub async fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Status(args) => status(&args).await,
+        Command::Enable(args) => secrets_encrypt::enable(&args.run.context()).await,
+        Command::RotateKeys(args) => secrets_encrypt::rotate_keys(&args.run.context()).await,
+    }
+}
+
+async fn status(args: &Status) -> Result<(), Failure> {
+    let state = secrets_encrypt::status(&args.target.context(args.output)).await?;
+    match args.output {
+        Format::Json => output::json(&state),
+        Format::Text => {
+            let path = args.target.inventory.to_string_lossy();
+            output::line(&report::secrets_encrypt::text(&state, &shell_words::quote(&path)))
+        }
+    }
+}

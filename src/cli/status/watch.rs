@@ -1,0 +1,118 @@
+//! `k3sup-rs status --watch`: the same again and again, with the load of each host, over sessions that stay open.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::time::{Duration, SystemTime};
+
+use serde::Serialize;
+
+use crate::cli::output::{self, Format};
+use crate::cluster::view::ClusterView;
+use crate::error::Failure;
+use crate::node::host::stop_signal;
+use crate::ops::Context;
+use crate::ops::journal::now_unix_s;
+use crate::ops::status::{Monitor, Sample};
+use crate::report::cluster;
+use crate::report::loads::{HostLoad, loads};
+
+/// What one look found.
+#[derive(Debug, Serialize)]
+struct Look {
+    at_unix_s: u64,
+    cluster: Option<ClusterView>,
+    hosts: Vec<HostLoad>,
+}
+
+/// Looks every `seconds` until a person has seen enough.
+pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Result<(), Failure> {
+    let inventory = context.inventory()?;
+    let mut monitor = Monitor::new(context, &inventory)?;
+    let screen = (format == Format::Text && std::io::stdout().is_terminal()).then(Screen::open);
+    let mut last = format!("looking at {} …", inventory.cluster_name);
+    if screen.is_some() {
+        Screen::show(&last);
+    }
+    let mut stop = std::pin::pin!(stop_signal());
+    loop {
+        let look = tokio::select! {
+            () = &mut stop => break,
+            sample = monitor.sample() => look(sample),
+        };
+        match (format, &screen) {
+            (Format::Json, _) => output::line(&serde_json::to_string(&look).unwrap_or_default())?,
+            (Format::Text, screen) => {
+                last = text(&look);
+                match screen {
+                    Some(_) => Screen::show(&last),
+                    None => output::line(&format!("{last}\n"))?,
+                }
+            }
+        }
+        tokio::select! {
+            () = &mut stop => break,
+            () = tokio::time::sleep(Duration::from_secs(seconds)) => {}
+        }
+    }
+    if let Some(screen) = screen {
+        drop(screen);
+        // What was seen last stays.
+        output::line(&last)?;
+    }
+    Ok(())
+}
+
+fn look(sample: Sample) -> Look {
+    let hosts = sample.hosts.into_iter().map(|(host, vitals)| match vitals {
+        Ok(vitals) => HostLoad {
+            host,
+            load_milli: Some(vitals.load_milli),
+            memory_available_bytes: Some(vitals.memory_available_bytes),
+            uptime_s: Some(vitals.uptime_s),
+            why: None,
+        },
+        Err(why) => HostLoad::unknown(&host, &why),
+    });
+    Look { at_unix_s: now_unix_s(), cluster: sample.cluster, hosts: hosts.collect() }
+}
+
+fn text(look: &Look) -> String {
+    let time = humantime::format_rfc3339_seconds(SystemTime::now());
+    let loads = loads(&look.hosts);
+    match &look.cluster {
+        Some(view) => format!("{time}\n\n{}", cluster::watched(view, &loads, look.at_unix_s)),
+        None => format!("{time}\n\nno server answers\n\n{loads}"),
+    }
+}
+
+/// The terminal's second screen; what was on the first one is there again afterwards.
+struct Screen;
+
+impl Screen {
+    fn open() -> Self {
+        Self::write("\u{1b}[?1049h\u{1b}[?25l");
+        Self
+    }
+
+    /// Shows as much of `text` as there is room for.
+    fn show(text: &str) {
+        let (columns, rows) = output::size().unwrap_or((80, 24));
+        let text = crate::report::terminal::printable(text, false);
+        let lines = text.lines().take(rows.saturating_sub(1));
+        let lines = lines.map(|line| line.chars().take(columns).collect::<String>());
+        // Each line takes the place of the one before: nothing flickers.
+        let lines: Vec<String> = lines.map(|line| format!("{line}\u{1b}[K\n")).collect();
+        Self::write(&format!("\u{1b}[H{}\u{1b}[J", lines.concat()));
+    }
+
+    fn write(text: &str) {
+        let mut out = std::io::stdout().lock();
+        // A terminal that is gone ends the program by a signal.
+        let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        Self::write("\u{1b}[?25h\u{1b}[?1049l");
+    }
+}

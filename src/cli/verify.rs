@@ -1,0 +1,46 @@
+//! `k3sup-rs verify`: the failure drill.
+
+use super::output::{self, Format};
+use super::playbook::RunArgs;
+use crate::error::{ExitCode, Failure};
+use crate::ops::verify::{VerifyRequest, verify};
+use crate::report;
+
+/// What to try.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs verify -i inventories/lab.yaml                 every server is stopped and killed in turn, the leader last
+  k3sup-rs verify -i inventories/lab.yaml --quorum-loss   too many are stopped at once: nothing is written, nothing is lost
+  k3sup-rs verify -i inventory.yaml --check               in which order
+  k3sup-rs verify -i inventory.yaml --seconds 30          each failure lasts half a minute
+
+Of two or more load balancers each is stopped, too. It asks, except in a lab: an inventory whose hosts all have
+`ansible_connection: lab` or the variable `lab: true`. This machine must reach port 2379 of the servers, or with
+`distribution: k3s` their API, through which objects are written into the namespace k3sup-verify. What was stopped is
+started again, also after Ctrl-C and after a failure; after a kill, run this again, or `up`.")]
+pub struct Args {
+    /// How to run
+    #[command(flatten)]
+    run: RunArgs,
+    /// Stop so many servers at once that the rest is no quorum, in the place of the other failures
+    #[arg(long)]
+    quorum_loss: bool,
+    /// How long each failure lasts, in seconds
+    #[arg(long, default_value_t = 5, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
+}
+
+/// Runs the drill and prints its verdict.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let request = VerifyRequest { quorum_loss: args.quorum_loss, seconds: args.seconds };
+    let Some(outcome) = verify(&args.run.context(), request).await? else { return Ok(()) };
+    let text = match args.run.output {
+        // One line, like the playbook's events before it.
+        Format::Json => serde_json::to_string(&outcome.verdict)
+            .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?,
+        Format::Text => report::verify::text(&outcome.verdict),
+    };
+    output::line(&text)?;
+    outcome.into_result()
+}

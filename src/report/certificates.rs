@@ -1,0 +1,73 @@
+//! Renders certificates as rows with K3s's field names.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use k3sup_rs_terminal::table;
+use serde::Serialize;
+
+use crate::cluster::view::CertificateView;
+use crate::ops::units::age;
+use crate::pki::tree::RENEW_DAYS;
+
+/// Seconds of a day.
+const DAY_S: u64 = 86_400;
+
+/// A certificate and whose it is.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Row {
+    /// Empty when it is this host's.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    host: String,
+    filename: String,
+    subject: String,
+    issuer: String,
+    expiry_time: String,
+    residual_time: String,
+    status: &'static str,
+}
+
+impl Row {
+    /// Returns the host and file of the certificate if it has expired.
+    pub(crate) fn expired_name(&self) -> Option<String> {
+        (self.status == "EXPIRED")
+            .then(|| format!("{} {}", self.host, self.filename).trim().to_owned())
+    }
+}
+
+/// Describes a certificate of `host` at the Unix time `now`.
+pub(crate) fn row(host: &str, view: CertificateView, now: u64) -> Row {
+    let left = view.not_after_unix_s.saturating_sub(now);
+    let until = UNIX_EPOCH.checked_add(Duration::from_secs(view.not_after_unix_s));
+    Row {
+        host: host.to_owned(),
+        filename: view.file,
+        subject: view.subject,
+        issuer: view.issuer,
+        expiry_time: until
+            .map_or_else(|| "?".to_owned(), |at| humantime::format_rfc3339_seconds(at).to_string()),
+        residual_time: age(left),
+        status: match left / DAY_S {
+            _ if left == 0 => "EXPIRED",
+            0..RENEW_DAYS => "WARNING",
+            _ => "OK",
+        },
+    }
+}
+
+/// Returns a table with one line for each certificate.
+pub(crate) fn text(rows: &[Row]) -> String {
+    let mut table = table::table(["HOST", "FILE", "SUBJECT", "ISSUER", "UNTIL", "LEFT", "STATE"]);
+    for row in rows {
+        table.add_row([
+            if row.host.is_empty() { "-" } else { &row.host },
+            &row.filename,
+            &row.subject,
+            &row.issuer,
+            &row.expiry_time,
+            &row.residual_time,
+            row.status,
+        ]);
+    }
+    table::render(&mut table)
+}

@@ -1,0 +1,52 @@
+//! Renders the verdict of a failure drill.
+
+use k3sup_rs_terminal::table::{render, table};
+
+use crate::cluster::drill::Kind;
+use crate::ops::verify::Verdict;
+
+/// Returns a table of the failures, followed by a summary.
+pub(crate) fn text(verdict: &Verdict) -> String {
+    let mut table = table(["FAILURE", "HOST", "LED", "RTO", "BACK", "WRITES", "RETRIED"]);
+    let seconds = |ms: Option<u64>| {
+        ms.map_or_else(|| "-".to_owned(), |ms| format!("{}.{:03}s", ms / 1000, ms % 1000))
+    };
+    for row in &verdict.failures {
+        let failure = match row.failure {
+            Kind::Stopped => "server stopped",
+            Kind::Killed => "server killed",
+            Kind::LoadBalancer => "load balancer stopped",
+            Kind::QuorumLost => "quorum lost",
+        };
+        let led = if row.led { "yes" } else { "-" };
+        let (writes, retried) = (row.writes.to_string(), row.retried.to_string());
+        let (rto, back) = (seconds(row.outage_ms), seconds(row.back_ms));
+        table.add_row([failure, &row.hosts.join(","), led, &rto, &back, &writes, &retried]);
+    }
+    let mut shown = vec![String::new(), render(&mut table), String::new()];
+    for row in verdict.failures.iter().filter(|row| row.failure == Kind::QuorumLost) {
+        shown.push(format!("without a quorum: {} writes acknowledged", row.during));
+    }
+    shown.push(format!(
+        "{} writes acknowledged, {} lost",
+        verdict.acknowledged,
+        verdict.lost.len()
+    ));
+    if let Some((_, hash)) =
+        verdict.members.hashes.first().filter(|_| verdict.violation().is_none())
+    {
+        let (members, revision) = (verdict.members.hashes.len(), verdict.members.revision);
+        shown.push(format!(
+            "{members} members hold the same at revision {revision} (hash {hash:08x})"
+        ));
+    }
+    if let Some(why) = &verdict.uncompared {
+        shown.push(format!("what the members hold was not compared: {why}"));
+    }
+    shown.push(
+        "RTO: the longest time in which the worst of the clients had no write acknowledged. BACK: from the start to \
+         a voter that has caught up."
+            .to_owned(),
+    );
+    shown.join("\n")
+}
