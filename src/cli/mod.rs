@@ -2,31 +2,28 @@
 
 pub mod adopt;
 pub mod agent;
-pub mod ansible_cfg;
 pub mod ask;
 pub mod bundle;
 pub mod certificate;
 #[doc(hidden)]
 pub mod clusters;
 pub mod completion;
+mod default_inventory;
 pub mod defrag;
 pub mod doctor;
 mod embed;
 pub mod etcd;
 pub mod etcd_snapshot;
-pub mod etcdctl;
 #[cfg(test)]
 mod examples;
 pub mod exec;
-mod fix;
-mod found;
+mod help;
 pub mod host;
 pub mod inventory;
 mod k3s;
 pub mod k3sup;
 pub mod kubeconfig;
 pub mod lab;
-mod leaving;
 pub mod listing;
 pub mod nodes;
 mod observer;
@@ -59,11 +56,14 @@ pub mod version;
 
 use std::path::Path;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+pub use k3sup_rs_etcdctl as etcdctl;
 
 pub use embed::run_if_invoked;
 
 use crate::error::{ExitCode, Failure};
+#[doc(hidden)]
+pub use crate::ops::ansible_cfg;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -192,14 +192,20 @@ pub enum Command {
 
 /// Parses the process's arguments, runs the command and gives the exit code.
 pub fn main() -> u8 {
-    let arguments = match found::with_inventory(arguments()) {
+    let arguments = match default_inventory::with_inventory(arguments()) {
         Ok(arguments) => arguments,
         Err(failure) => return ended(Err(failure)),
     };
-    match Cli::try_parse_from(arguments) {
+    match parse(arguments) {
         Ok(cli) => ended(run(cli.command)),
         Err(error) => usage(&error),
     }
+}
+
+/// Like [`Parser::try_parse_from`], with the commands grouped in the help.
+fn parse(arguments: Vec<std::ffi::OsString>) -> Result<Cli, clap::Error> {
+    let mut matches = help::with_groups(Cli::command()).try_get_matches_from(arguments)?;
+    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
 /// Runs the command line of `k3sup-rs-executor`; gives its exit code.

@@ -1,27 +1,16 @@
-//! `k3sup-rs preflight`: looks at all hosts before anything is changed on any. And what it shares with
-//! `doctor`: to look, to show, and to end.
+//! `k3sup-rs preflight`: checks all hosts before anything is changed on them.
 
 use std::io::IsTerminal as _;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use serde::Serialize;
 
 use super::output::{self, Format};
 use super::target::Target;
-use super::{clusters, fix, leaving, playbook};
-use crate::cluster::checks::{Check, Finding, Severity, exit_code, refusal};
-use crate::cluster::layout::Distribution;
-use crate::cluster::rolling::skew;
-use crate::error::{ExitCode, Failure};
-use crate::inventory::Inventory;
-use crate::remote::Progress;
+use crate::cluster::checks::{Finding, exit_code};
+use crate::error::Failure;
+use crate::ops::preflight::{PreflightRequest, preflight};
 use crate::report;
 use crate::report::style::Style;
-use crate::run::event::{Event, EventSink};
-use crate::run::reach::{Reach, fleet};
-use crate::run::{Job, Library, Options, Purpose, examine, k3s_versions};
 
 /// Which hosts, and how to show what was found.
 #[derive(Debug, clap::Args)]
@@ -62,13 +51,10 @@ pub struct Args {
 
 /// Looks and shows.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let (limit, path) = (args.limit.as_deref(), &args.target.inventory);
-    let (inventory, reach) = open(&args.target, Purpose::Preflight)?;
-    let looked = || look_at(&inventory, path, limit, &reach, Purpose::Preflight);
-    let mut findings = looked().await?;
-    if args.fix && fix::fix(&inventory, path, &reach, &findings, args.yes).await? {
-        findings = looked().await?;
-    }
+    let mut context = args.target.context(args.output);
+    context.options.limit = args.limit;
+    context.options.assume_yes = args.yes;
+    let findings = preflight(&context, PreflightRequest { fix: args.fix }).await?;
     match args.output {
         Format::Json => json(&findings, args.force)?,
         Format::Text => {
@@ -99,115 +85,6 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     Err(failure)
 }
 
-/// Looks at all hosts of the inventory, or at those that `limit` leaves.
-pub(super) async fn look(
-    target: &Target,
-    limit: Option<&str>,
-    purpose: Purpose,
-) -> Result<Vec<Finding>, Failure> {
-    let (inventory, reach) = open(target, purpose)?;
-    look_at(&inventory, &target.inventory, limit, &reach, purpose).await
-}
-
-/// The inventory, and the way to its hosts.
-pub(super) fn open(target: &Target, purpose: Purpose) -> Result<(Inventory, Reach), Failure> {
-    let inventory = target.read()?;
-    if inventory.servers().next().is_none() {
-        return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
-    }
-    let told = |host: &str, progress: Progress| {
-        if let Progress::Warning(message) = progress {
-            output::error(&format!("warning: {host}: {message}"));
-        }
-    };
-    // A cluster that is to come up on a lab has no hosts before somebody starts them.
-    let starts = purpose == Purpose::Preflight;
-    let reach = Reach::new(&inventory, &target.asked()?, starts, Arc::new(told))
-        .with_binaries(target.bin_dir.as_deref());
-    Ok((inventory, reach))
-}
-
-/// Looks at the hosts of `inventory`, whose file is at `path`.
-async fn look_at(
-    inventory: &Inventory,
-    path: &Path,
-    limit: Option<&str>,
-    reach: &Reach,
-    purpose: Purpose,
-) -> Result<Vec<Finding>, Failure> {
-    let job = job(inventory, limit, reach)?;
-    let path = path.to_string_lossy();
-    let (_, findings) = examine(job, purpose, &shell_words::quote(&path), &mut Quiet).await?;
-    Ok(findings)
-}
-
-/// A job that only looks.
-fn job<'a>(
-    inventory: &Inventory,
-    limit: Option<&str>,
-    reach: &'a Reach,
-) -> Result<Job<'a>, Failure> {
-    let token = clusters::known_token(inventory)?.unwrap_or_default();
-    let (id, stamp) = playbook::run_id();
-    Ok(Job {
-        playbook: "",
-        library: Library::built_in(),
-        fleet: fleet(inventory, token),
-        options: Options { check: true, limit: limit.map(str::to_owned), ..Options::default() },
-        connector: reach,
-        id,
-        stamp,
-        journal: None,
-        interrupted: Arc::new(AtomicBool::new(false)),
-    })
-}
-
-/// Whether the K3s that the inventory names may follow the one that runs, asked before a node leaves.
-///
-/// # Errors
-/// It may not.
-pub(super) async fn versions(inventory: &Inventory, reach: &Reach) -> Result<(), Failure> {
-    if inventory.distribution != Distribution::K3s {
-        return Ok(());
-    }
-    let (store, nodes) = k3s_versions(job(inventory, None, reach)?, &mut Quiet).await?;
-    skew::judge(store, &nodes)
-        .map_err(|finding| leaving::refused(&finding).hint("nothing was changed"))
-}
-
-/// Looks whether a node can come up on the host called `name`, before it takes a place in a cluster
-/// that lives.
-///
-/// # Errors
-/// What would stop it.
-pub(super) async fn fit(
-    inventory: &Inventory,
-    path: &Path,
-    reach: &Reach,
-    name: &str,
-    force: bool,
-) -> Result<(), Failure> {
-    let findings = look_at(inventory, path, None, reach, Purpose::Preflight).await?;
-    // Which data it has is judged when it joins; and what is wrong with the others is no reason.
-    let counts = |found: &&Finding| {
-        found.host.as_deref() == Some(name) && !matches!(found.check, Check::Reach | Check::Data)
-    };
-    let stopping: Vec<&Finding> =
-        findings.iter().filter(counts).filter(|found| found.stops(force)).collect();
-    if stopping.is_empty() { Ok(()) } else { Err(refusal(&stopping)) }
-}
-
-/// What happens on the way is in the findings; only warnings are told at once.
-struct Quiet;
-
-impl EventSink for Quiet {
-    fn event(&mut self, event: &Event) {
-        if let Event::Warning { message } = event {
-            output::error(&format!("warning: {message}"));
-        }
-    }
-}
-
 /// What programs read.
 #[derive(Serialize)]
 struct Report<'a> {
@@ -220,9 +97,4 @@ struct Report<'a> {
 pub(super) fn json(findings: &[Finding], force: bool) -> Result<(), Failure> {
     let ok = !findings.iter().any(|finding| finding.stops(force));
     output::json(&Report { ok, findings })
-}
-
-/// The worst that was found.
-pub(super) fn worst(findings: &[Finding]) -> Severity {
-    findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Good)
 }

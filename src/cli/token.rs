@@ -1,19 +1,19 @@
 //! `k3sup-rs token`: the cluster's token, where it is kept, and a new one.
 
+use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
 use super::certificate::Here;
-use super::playbook::{self, Purpose, RunArgs};
+use super::output::{self, Format};
+use super::playbook::RunArgs;
 use super::target::Target;
-use super::{ask, clusters, output};
-use crate::cluster::k3s::token::check_new;
-use crate::cluster::layout::Distribution;
 use crate::error::{ExitCode, Failure};
-use crate::inventory::Inventory;
-use crate::pki::{Token, files, token};
-use crate::run::RunSummary;
-use crate::run::reach::Asked;
+use crate::ops::{cluster_state, token};
+use crate::pki::token::generate_password;
 use crate::secret::Secret;
+
+/// Longest token that is read, in bytes.
+const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// What to do with the token.
 #[derive(Debug, clap::Subcommand)]
@@ -72,116 +72,44 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
-    let given = args.new_token_file.as_ref().map(|path| {
-        let text = std::fs::read_to_string(path).map_err(|error| clusters::failed(path, &error))?;
-        let token = Token::parse(&text).map_err(|error| {
-            Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display()))
-        })?;
-        Ok::<Secret, Failure>(token.password)
-    });
-    let given = given.transpose()?;
-    if args.node.is_meant(&args.run.inventory) {
-        return args.node.rotate_token(given).await;
+    let given = args.new_token_file.as_deref().map(token::read_password).transpose()?;
+    let node = args.node.local();
+    if node.is_selected(&args.run.inventory) {
+        node.rotate_token(&given.map_or_else(piped_or_generated, Ok)?).await?;
+        return output::line(
+            "Token rotated, restart nodes that have yet to join with the new token",
+        );
     }
-    let inventory = args.run.cluster()?;
-    let cluster = inventory.cluster_name.clone();
-    let mut asked = None;
-    if inventory.distribution == Distribution::K3s {
-        k3s_can(&args.run, &inventory, given.as_ref(), &mut asked).await?;
-    }
+    let rotation = token::rotate(&args.run.context(), given).await?;
     if args.run.check {
-        let finished =
-            playbook::run_on(&args.run, inventory, &mut asked, "token-rotate.yml", Purpose::Tend)
-                .await?;
-        return playbook::ended(&finished.summary, true);
+        return Ok(());
     }
-    let question = match inventory.distribution {
-        Distribution::Embedded => {
-            format!("Replace the token of cluster {cluster}? The old one ends")
-        }
-        Distribution::K3s => format!(
-            "Replace the token of cluster {cluster}? The old one ends, and all nodes are restarted"
-        ),
-    };
-    ask::confirm(&question, args.run.yes)?;
-    let kept_here = inventory.token.is_none();
-    let new = match &inventory.token {
-        Some(_) if given.is_some() => {
-            let message = "the inventory has the token: the new one belongs there";
-            return Err(Failure::new(ExitCode::BadInput, message)
-                .hint("change it in the inventory and leave out --new-token-file"));
-        }
-        Some(token) => token.clone(),
-        None => clusters::next_token(&cluster, given)?,
-    };
-    let finished = playbook::run_as(&args.run, &mut asked, "token-rotate.yml", new).await?;
-    playbook::ended(&finished.summary, false)?;
-    if kept_here {
-        let old = clusters::take_next_token(&cluster)?;
+    if let Some(old) = rotation.old_token_file {
         output::line(&format!("\nThe old token is kept in {}.", old.display()))?;
     }
     output::line(&format!("Token rotated: k3sup-rs token show -i {}", args.run.inventory.display()))
 }
 
-/// Whether the K3s of all servers can go over to a token that is `given`, in the inventory, or made.
-/// Asked before a new one is made: from then on nothing else is done with the cluster until all have it.
-async fn k3s_can(
-    run: &RunArgs,
-    inventory: &Inventory,
-    given: Option<&Secret>,
-    asked: &mut Option<Asked>,
-) -> Result<(), Failure> {
-    let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("the new token: {why}"));
-    if let Some(text) = given.or(inventory.token.as_ref()) {
-        let token = Token::parse(text.expose()).map_err(|error| bad(&error.to_string()))?;
-        check_new(&token).map_err(bad)?;
+/// Reads the new token from standard input, or generates one if nothing is piped in.
+fn piped_or_generated() -> Result<Secret, Failure> {
+    let wrong = |why: String| Failure::new(ExitCode::BadInput, format!("the new token: {why}"));
+    let mut text = String::new();
+    if !std::io::stdin().is_terminal() {
+        let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
+        read.map_err(|error| wrong(error.to_string()))?;
     }
-    if run.limit.is_some() {
-        let message =
-            "the token is the whole cluster's: a node that was left out could not start again";
-        return Err(Failure::new(ExitCode::BadInput, message).hint("leave out --limit"));
+    let text = zeroize::Zeroizing::new(text);
+    match text.trim() {
+        "" => generate_password().map_err(|error| wrong(error.to_string())),
+        token => Ok(Secret::new(token)),
     }
-    let ask = RunArgs { tags: vec!["ask".to_owned()], ..run.clone() };
-    let finished = playbook::run_as(&ask, asked, "token-rotate.yml", Secret::default()).await?;
-    let summary = finished.summary;
-    let away: Vec<&str> = inventory
-        .servers()
-        .map(|server| server.name.as_str())
-        .filter(|name| summary.unreachable.iter().any(|away| away == name))
-        .collect();
-    if !away.is_empty() {
-        let message = format!("cannot reach {}: nothing was changed", away.join(", "));
-        return Err(Failure::new(ExitCode::Unreachable, message).hint(
-            "a server that keeps the old token could not start again: bring it back or `remove` it",
-        ));
-    }
-    playbook::ended(&RunSummary { unreachable: Vec::new(), ..summary }, false)
 }
 
-fn show(show: &Show) -> Result<(), Failure> {
-    let inventory = show.target.read()?;
-    if show.path {
-        let path = clusters::token_file(&inventory.cluster_name)?;
+fn show(args: &Show) -> Result<(), Failure> {
+    let context = args.target.context(Format::Text);
+    if args.path {
+        let path = cluster_state::token_file(&context.inventory()?.cluster_name)?;
         return output::line(&path.display().to_string());
     }
-    let Some(secret) = clusters::known_token(&inventory)? else {
-        let message = format!("cluster {} has no token yet", inventory.cluster_name);
-        return Err(Failure::new(ExitCode::Error, message).hint("`k3sup-rs up` makes one"));
-    };
-    let token = Token::parse(secret.expose())
-        .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
-    output::line(full(token, &inventory.cluster_name)?.text().expose())
-}
-
-/// With the CA's hash in front, when the client bundle has the CA.
-pub(super) fn full(token: Token, cluster: &str) -> Result<Token, Failure> {
-    let path = clusters::directory(cluster)?.join("ca.crt");
-    let ca = files::read_private(&path).map_err(|error| clusters::failed(&path, &error))?;
-    Ok(match (ca, &token.ca_hash) {
-        (Some(ca), None) => {
-            let signing = token::split(&ca).first().copied().unwrap_or(&ca).to_owned();
-            Token::full(&signing, "server", token.password)
-        }
-        _ => token,
-    })
+    output::line(token::show(&context)?.text().expose())
 }

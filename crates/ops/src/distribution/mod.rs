@@ -5,10 +5,15 @@
 //! which distribution an inventory names.
 
 mod builtin;
+pub(crate) mod credentials;
 mod descriptor;
+pub(crate) mod inspect;
 mod k3s;
 mod restore;
-mod snapshots;
+pub(crate) mod snapshots;
+pub(crate) mod templates;
+pub(crate) mod upgrade;
+pub(crate) mod verify;
 
 pub use descriptor::Descriptor;
 
@@ -16,7 +21,16 @@ use crate::cluster::layout::Distribution as DistributionKind;
 
 /// Everything that operations need from a distribution.
 pub(crate) trait Distribution:
-    Sync + snapshots::Snapshots + restore::RestoreChecks + restore::RestoreState + restore::RestoreSteps
+    Sync
+    + snapshots::Snapshots
+    + credentials::Credentials
+    + inspect::Inspect
+    + templates::Templates
+    + upgrade::Upgrade
+    + verify::Verify
+    + restore::RestoreChecks
+    + restore::RestoreState
+    + restore::RestoreSteps
 {
     /// Returns the plain facts about this distribution.
     fn descriptor(&self) -> &'static Descriptor;

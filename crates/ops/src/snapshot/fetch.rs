@@ -212,7 +212,7 @@ async fn manifest(
     };
     let token = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
-    let token = cluster_state::with_ca_hash(token, &inventory.cluster_name)?;
+    let token = crate::token::full(token, &inventory.cluster_name)?;
     manifest.token = Some(Sent(token.text()));
     Ok(manifest)
 }

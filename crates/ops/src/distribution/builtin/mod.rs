@@ -1,7 +1,12 @@
 //! The built-in node as a distribution.
 
+mod credentials;
+mod inspect;
 mod restore;
 mod snapshots;
+mod templates;
+mod upgrade;
+mod verify;
 
 use super::{Descriptor, Distribution};
 use crate::cluster::snapshots::SnapshotFormat;
@@ -23,4 +28,9 @@ static DESCRIPTOR: Descriptor = Descriptor {
     data_dir_mode: 0o700,
     store_hash_is_best_effort: false,
     has_kubernetes: false,
+    joins_with_ca_hash: true,
+    token_rotation_restarts: false,
+    database_dir: "server/db",
+    raise_quota_hint: "raise the quota: set `etcd-arg: [quota-backend-bytes=BYTES]` in the servers' `config`, \
+        and run `k3sup-rs up`",
 };

@@ -1,0 +1,147 @@
+//! Upgrades of K3s, from a file, a release or a channel.
+
+use std::path::Path;
+
+use async_trait::async_trait;
+use serde_json::Value as Json;
+
+use super::K3s;
+use crate::Context;
+use crate::cluster::rolling::skew::{self, Store, Version};
+use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
+use crate::error::{ExitCode, Failure};
+use crate::inventory::Inventory;
+use crate::membership::refused;
+use crate::preflight::{WarningSink, read_only_job};
+use crate::run::reach::Reach;
+use crate::run::{Named, k3s_named, k3s_newest, k3s_versions};
+use crate::template::{Engine, Var};
+use crate::upgrade::FollowUp;
+
+/// K3s's channels beside those of its minors, which are called like `v1.36`.
+const CHANNELS: [&str; 3] = ["stable", "latest", "testing"];
+
+#[async_trait(?Send)]
+impl Upgrade for K3s {
+    async fn resolve_target(
+        &self,
+        context: &Context,
+        inventory: &mut Inventory,
+        to: Option<&str>,
+    ) -> Result<UpgradeTarget, Failure> {
+        let sources = ["k3s_version", "k3s_binary", "k3s_bin_dir"];
+        let is_pinned = sources.iter().any(|name| said(inventory, name) != Ok(Json::Null));
+        if to.is_some() && names_old_images(inventory) {
+            context.warning(
+                "warning: --to names only the binary, and the inventory's air-gap images may be those \
+                 of the old K3s; give the new ones with `-e k3s_airgap_images=FILE`",
+            );
+        }
+        let version = select_release(inventory, to).await?;
+        Ok(UpgradeTarget { version, follow_up: is_pinned.then_some(FollowUp::UpdateInventory) })
+    }
+
+    fn datastore(&self, inventory: &Inventory) -> Store {
+        if said(inventory, "datastore_endpoint") == Ok(Json::Null) {
+            Store::Etcd
+        } else {
+            Store::Other
+        }
+    }
+
+    async fn check_joining_version(
+        &self,
+        context: &Context,
+        inventory: &Inventory,
+        reach: &Reach,
+    ) -> Result<(), Failure> {
+        let job = read_only_job(inventory, None, reach)?;
+        let (store, nodes) = k3s_versions(job, &mut WarningSink(context)).await?;
+        skew::judge(store, &nodes).map_err(|finding| refused(&finding).hint("nothing was changed"))
+    }
+}
+
+/// Returns whether the inventory has air-gap images that the command line does not replace.
+fn names_old_images(inventory: &Inventory) -> bool {
+    let is_given = |name: &&str| inventory.extra.contains_key(*name);
+    if ["k3s_airgap_images", "k3s_bin_dir"].iter().any(is_given) {
+        return false;
+    }
+    let has_archive = |directory: &str| {
+        let mut files = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        files.any(|file| file.file_name().to_string_lossy().starts_with("k3s-airgap-images"))
+    };
+    let value = |name| said(inventory, name).unwrap_or_default();
+    !value("k3s_airgap_images").is_null() || value("k3s_bin_dir").as_str().is_some_and(has_archive)
+}
+
+/// What the inventory, or the command line, says of the first server.
+fn said(inventory: &Inventory, name: &str) -> Result<Json, String> {
+    if let Some(Var::Plain(value)) = inventory.extra.get(name) {
+        return Ok(value.clone());
+    }
+    let Some(host) = inventory.servers().next() else { return Ok(Json::Null) };
+    let template = Json::from(format!("{{{{ {name} | default(none) }}}}"));
+    let found = Engine::new().evaluate(&template, &host.vars);
+    found.map(|found| found.value).map_err(|error| error.to_string())
+}
+
+/// K3s from a file, a version, a channel, or as the inventory says; gives its version when it is known.
+async fn select_release(
+    inventory: &mut Inventory,
+    to: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let Some(to) = to else { return newest(inventory).await };
+    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    if Path::new(to).is_file() {
+        let path = std::fs::canonicalize(to).map_err(|error| bad(format!("{to}: {error}")))?;
+        let path = path.to_str().ok_or_else(|| bad(format!("{to}: the path is not UTF-8")))?;
+        for other in ["k3s_version", "k3s_channel", "k3s_bin_dir", "k3s_download"] {
+            inventory.set_extra(other, Json::Null);
+        }
+        inventory.set_extra("k3s_binary", path);
+        let bytes = std::fs::read(path).map_err(|error| bad(format!("{to}: {error}")))?;
+        return Ok(crate::version::of_k3s(&bytes));
+    }
+    let minor = to.strip_prefix('v').and_then(|rest| rest.split_once('.'));
+    let is_minor = minor
+        .is_some_and(|(major, minor)| major.parse::<u32>().is_ok() && minor.parse::<u32>().is_ok());
+    let is_channel = is_minor || CHANNELS.contains(&to);
+    if Version::parse(to).is_none() && !is_channel {
+        return Err(bad(format!("{to} is neither a file nor a version of K3s")).hint(
+            "versions are written like v1.36.3+k3s1, channels are `stable`, `latest` or `v1.36`",
+        ));
+    }
+    for other in ["k3s_binary", "k3s_channel"] {
+        inventory.set_extra(other, Json::Null);
+    }
+    if is_channel {
+        for other in ["k3s_bin_dir", "k3s_version"] {
+            inventory.set_extra(other, Json::Null);
+        }
+        inventory.set_extra("k3s_channel", to);
+        return newest(inventory).await;
+    }
+    inventory.set_extra("k3s_version", to);
+    Ok(Some(to.to_owned()))
+}
+
+/// What the inventory names, or else the newest of its channel, which is then named for all nodes.
+async fn newest(inventory: &mut Inventory) -> Result<Option<String>, Failure> {
+    let known = |name: &str| match name {
+        // Where a channel leads is asked for here, whoever downloads.
+        "k3s_download" => Ok(Json::Null),
+        _ => said(inventory, name),
+    };
+    // Which architecture the hosts have is known later; its file is then of the same version.
+    match k3s_named(known, std::env::consts::ARCH) {
+        Ok(Named::File(version)) => return Ok(version),
+        Ok(Named::Release(version)) => return Ok(Some(version)),
+        Ok(Named::Nothing) => {}
+        Err(_) => return Ok(None),
+    }
+    let version = k3s_newest(known).await?;
+    inventory.set_extra("k3s_channel", Json::Null);
+    inventory.set_extra("k3s_version", version.as_str());
+    Ok(Some(version))
+}

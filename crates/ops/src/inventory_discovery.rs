@@ -1,0 +1,107 @@
+//! Finds the inventory of a directory when none is named.
+
+use std::path::{Path, PathBuf};
+
+use crate::ansible_cfg::AnsibleConfig;
+use crate::error::Failure;
+
+/// What inventories are called, in the order in which they are looked for.
+const NAMES: [&str; 3] = ["inventory", "inventories", "hosts"];
+
+/// Endings of files that are no inventories.
+const NOT_INVENTORIES: [&str; 9] =
+    ["md", "txt", "cfg", "bak", "orig", "retry", "toml", "example", "sample"];
+
+/// What lies beside inventories.
+const BESIDE: [&str; 2] = ["group_vars", "host_vars"];
+
+/// What was found.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Discovery {
+    /// This one.
+    One(PathBuf),
+    /// Any of these.
+    Several(Vec<PathBuf>),
+}
+
+/// The inventory of `directory`: the one that `ansible.cfg` names, else the first by name.
+pub fn discover(directory: &Path) -> Result<Option<Discovery>, Failure> {
+    let configured = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
+    if directory.join("ansible.cfg").is_file()
+        || configured.iter().any(|name| std::env::var_os(name).is_some())
+    {
+        let named = AnsibleConfig::find()?.inventory.filter(|path| path.exists());
+        if let Some(path) = named {
+            return Ok(Some(Discovery::One(path)));
+        }
+    }
+    let there = inventories(directory);
+    let called = |name: &str| {
+        let is = |path: &&PathBuf| path.file_stem().is_some_and(|stem| stem == name);
+        there.iter().filter(is).cloned().collect::<Vec<_>>()
+    };
+    let first = NAMES.into_iter().map(called).find(|paths| !paths.is_empty());
+    Ok(first.map(|paths| match paths.as_slice() {
+        [only] if only.is_dir() => among(inventories(only), only),
+        _ => among(paths, directory),
+    }))
+}
+
+fn among(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
+    match paths.len() {
+        0 => Discovery::One(directory.to_owned()),
+        1 => Discovery::One(paths.remove(0)),
+        _ => Discovery::Several(paths),
+    }
+}
+
+/// What may be an inventory in `directory`, by name.
+fn inventories(directory: &Path) -> Vec<PathBuf> {
+    let may_be = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let ending = path.extension().unwrap_or_default().to_string_lossy();
+        !name.starts_with('.')
+            && !name.ends_with('~')
+            && !BESIDE.contains(&&*name)
+            && !NOT_INVENTORIES.contains(&&*ending)
+    };
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(may_be).collect();
+    for path in &mut paths {
+        if let Ok(short) = path.strip_prefix(".") {
+            *path = short.to_owned();
+        }
+    }
+    paths.sort();
+    paths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_lies_there_is_found_and_never_guessed() {
+        let dir = tempfile::tempdir().unwrap();
+        let put = |name: &str| {
+            let path = dir.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(&path, "").unwrap();
+            path
+        };
+        let found = || discover(dir.path()).unwrap();
+        assert_eq!(found(), None);
+        put("hosts.md");
+        let ini = put("hosts.ini");
+        assert_eq!(found(), Some(Discovery::One(ini.clone())));
+        let plain = put("hosts");
+        assert_eq!(found(), Some(Discovery::Several(vec![plain, ini])));
+        let prod = put("inventories/prod.yaml");
+        put("inventories/group_vars/all.yml");
+        assert_eq!(found(), Some(Discovery::One(prod.clone())));
+        let stage = put("inventories/stage.yaml");
+        assert_eq!(found(), Some(Discovery::Several(vec![prod, stage])));
+        let own = put("inventory.ini");
+        assert_eq!(found(), Some(Discovery::One(own)));
+    }
+}

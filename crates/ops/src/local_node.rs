@@ -1,0 +1,77 @@
+//! Operations on the built-in node of the host that this program runs on.
+
+use std::path::{Path, PathBuf};
+
+use crate::cluster::view::CertificateView;
+use crate::error::{ExitCode, Failure, chain};
+use crate::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
+use crate::node::agent::is_registered;
+use crate::node::client::{self, ClientError};
+use crate::node::supervisor::rotation::Stage;
+use crate::secret::Secret;
+
+/// The default data directory of a node.
+const DATA_DIR: &str = "/var/lib/k3sup";
+
+/// The node on this host.
+#[derive(Clone, Debug, Default)]
+pub struct LocalNode {
+    /// Its data directory, unless it is the default.
+    pub data_dir: Option<PathBuf>,
+    /// The address that it listens on, unless it is the default port on loopback.
+    pub server: Option<String>,
+}
+
+impl LocalNode {
+    /// Returns whether a command refers to this node instead of `inventory`: the node is named
+    /// explicitly, or it exists and the inventory does not.
+    pub fn is_selected(&self, inventory: &Path) -> bool {
+        let named = self.data_dir.is_some() || self.server.is_some();
+        named || (!inventory.exists() && Path::new(DATA_DIR).is_dir())
+    }
+
+    fn data_dir(&self) -> &Path {
+        self.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR))
+    }
+
+    fn supervisor(&self) -> String {
+        let is_agent = is_registered(self.data_dir());
+        let port = if is_agent { AGENT_HEALTH_PORT } else { SUPERVISOR_PORT };
+        let given = self.server.as_deref().map(|server| server.trim_start_matches("https://"));
+        given.map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned)
+    }
+
+    /// Returns the node's certificates.
+    pub fn certificates(&self) -> Vec<CertificateView> {
+        crate::host::certificates(&self.data_dir().to_string_lossy())
+    }
+
+    /// Makes the node renew its certificates.
+    pub async fn rotate_certificates(&self) -> Result<(), Failure> {
+        let result = client::rotate_certificates(self.data_dir(), &self.supervisor()).await;
+        result.map(drop).map_err(|error| refused(&error))
+    }
+
+    /// Takes one stage of a CA rotation. Returns the CA that the node signs with afterwards.
+    pub async fn rotate_ca(&self, stage: Stage) -> Result<String, Failure> {
+        let result = client::roll_ca(self.data_dir(), &self.supervisor(), stage).await;
+        result.map(|state| state.signing).map_err(|error| refused(&error))
+    }
+
+    /// Replaces the cluster's token through this node.
+    pub async fn rotate_token(&self, token: &Secret) -> Result<(), Failure> {
+        let result = client::rotate_token(self.data_dir(), &self.supervisor(), token).await;
+        result.map(drop).map_err(|error| refused(&error))
+    }
+}
+
+fn refused(error: &ClientError) -> Failure {
+    let failure = Failure::new(ExitCode::Error, chain(error));
+    match error {
+        ClientError::Refused { status: 409, .. } => Failure { code: ExitCode::Refused, ..failure },
+        ClientError::Http { .. } => {
+            failure.hint("is the node up? `--server` says where it listens, `--data-dir` who it is")
+        }
+        _ => failure,
+    }
+}

@@ -1,0 +1,106 @@
+//! Samples a cluster and the load of its hosts repeatedly, over sessions that stay open.
+
+use futures::future::join_all;
+
+use crate::cluster::layout::Role;
+use crate::cluster::view::ClusterView;
+use crate::error::Failure;
+use crate::inventory::{Host, Inventory};
+use crate::protocol::{Measure, Measured, Observed, Read, Vitals};
+use crate::remote::Session;
+use crate::run::address::Place;
+use crate::run::reach::Reach;
+use crate::template::Engine;
+use crate::{Context, server};
+
+/// The state of a cluster and its hosts at one moment.
+#[derive(Debug)]
+pub struct Sample {
+    /// The cluster, if a server answered.
+    pub cluster: Option<ClusterView>,
+    /// The name of each host, and its load or the reason why it is unknown.
+    pub hosts: Vec<(String, Result<Vitals, String>)>,
+}
+
+/// Takes samples of one cluster.
+pub struct Monitor<'a> {
+    inventory: &'a Inventory,
+    reach: Reach,
+    hosts: Vec<Watched<'a>>,
+}
+
+impl<'a> Monitor<'a> {
+    /// Creates a monitor for the hosts of `inventory`. It connects when it takes a sample.
+    pub fn new(context: &Context, inventory: &'a Inventory) -> Result<Self, Failure> {
+        let hosts = inventory.hosts.iter().map(|host| Watched { host, session: None }).collect();
+        Ok(Self { inventory, reach: context.connector(inventory)?, hosts })
+    }
+
+    /// Takes a sample, reconnecting to hosts whose session was lost.
+    pub async fn sample(&mut self) -> Sample {
+        let Self { inventory, reach, hosts } = self;
+        let vitals = join_all(hosts.iter_mut().map(|host| host.vitals(inventory, reach))).await;
+        let mut cluster: Option<ClusterView> = None;
+        for host in hosts.iter_mut().filter(|host| host.host.role() == Some(Role::Server)) {
+            if cluster.as_ref().is_some_and(|view| view.leader_id.is_some()) {
+                break;
+            }
+            cluster = host.view().await.or(cluster);
+        }
+        let names = hosts.iter().map(|watched| watched.host.name.clone());
+        Sample { cluster, hosts: names.zip(vitals).collect() }
+    }
+}
+
+/// A host, and the way to it while it is there.
+struct Watched<'a> {
+    host: &'a Host,
+    session: Option<(Box<dyn Session>, Place)>,
+}
+
+impl Watched<'_> {
+    async fn vitals(&mut self, inventory: &Inventory, reach: &Reach) -> Result<Vitals, String> {
+        if self.session.is_none() {
+            self.session = Some(self.connect(inventory, reach).await?);
+        }
+        match self.ask(Read::Measure(Measure::Vitals)).await? {
+            Observed::Measured(Measured::Vitals(vitals)) => Ok(vitals),
+            _ => Err("the executor answers something else".to_owned()),
+        }
+    }
+
+    /// The cluster as its node sees it.
+    async fn view(&mut self) -> Option<ClusterView> {
+        let read = self.session.as_ref()?.1.cluster_read();
+        match self.ask(read).await {
+            Ok(Observed::Cluster(view)) => view.map(|view| *view),
+            _ => None,
+        }
+    }
+
+    async fn connect(
+        &self,
+        inventory: &Inventory,
+        reach: &Reach,
+    ) -> Result<(Box<dyn Session>, Place), String> {
+        let mut session = server::session(reach, self.host).await.map_err(|it| it.message)?;
+        let facts = server::facts(session.as_mut()).await?;
+        let role = self.host.role().unwrap_or(Role::Agent);
+        let (name, vars) = (&self.host.name, &self.host.vars);
+        let place = Place::of(&Engine::new(), name, role, vars, &facts, inventory.distribution);
+        Ok((session, place))
+    }
+
+    async fn ask(&mut self, read: Read) -> Result<Observed, String> {
+        let Some((session, _)) = &mut self.session else { return Err("not connected".to_owned()) };
+        match session.read(vec![read]).await.map(|mut answers| answers.pop()) {
+            Ok(Some(Ok(observed))) => Ok(observed),
+            Ok(Some(Err(error))) => Err(error.to_string()),
+            Ok(None) => Err("the host does not answer".to_owned()),
+            Err(error) => {
+                self.session = None;
+                Err(error.to_string())
+            }
+        }
+    }
+}

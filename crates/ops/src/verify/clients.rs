@@ -1,0 +1,166 @@
+//! The drill's clients: they write all the time, and note what was acknowledged and when. To what they
+//! write they do not know.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::Drill;
+use crate::cluster::drill::Seen;
+use crate::distribution::verify::StoreClient;
+use crate::error::Failure;
+use crate::journal;
+
+/// After a try that failed.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// What all that goes on during a drill has in common.
+#[derive(Clone)]
+pub(crate) struct DrillState {
+    started_at: Instant,
+    over: Arc<AtomicBool>,
+    leaders: Arc<Mutex<Leaders>>,
+}
+
+/// Who led.
+#[derive(Default)]
+struct Leaders {
+    /// The newest term that anybody told of.
+    term: u64,
+    /// When which member was first seen to lead, by its number as a view of the cluster has it.
+    seen: Vec<(u64, String)>,
+}
+
+impl DrillState {
+    /// Begins now.
+    fn start() -> Self {
+        Self { started_at: Instant::now(), over: Arc::default(), leaders: Arc::default() }
+    }
+
+    /// Milliseconds since it began.
+    pub(super) fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether it has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.over.load(Ordering::Relaxed)
+    }
+
+    /// Takes in who leads. Who is behind tells of an older term.
+    pub(crate) fn record_leader(&self, term: u64, leader: String) {
+        let mut leaders = self.leaders.lock();
+        if term < leaders.term {
+            return;
+        }
+        leaders.term = term;
+        if leaders.seen.last().is_none_or(|(_, known)| *known != leader) {
+            leaders.seen.push((self.elapsed_ms(), leader));
+        }
+    }
+}
+
+/// The clients of a drill.
+pub(super) struct Clients {
+    state: DrillState,
+    writers: Vec<JoinHandle<(Seen, Vec<String>)>>,
+    watcher: JoinHandle<()>,
+}
+
+/// What they saw.
+pub(super) struct WriteLog {
+    /// By client.
+    pub(super) seen: Vec<Seen>,
+    /// Keys that were acknowledged; the value is the key.
+    pub(super) acknowledged: Vec<String>,
+    /// When which member was first seen to lead.
+    pub(super) leaders: Vec<(u64, String)>,
+}
+
+impl Clients {
+    /// Starts the writers and the task that watches the leader.
+    pub(super) async fn start(drill: &Drill<'_>) -> Result<Self, Failure> {
+        let (state, run) = (DrillState::start(), journal::now_unix_s());
+        let workload = drill.workload;
+        let watcher = workload.watch_leader(drill.inventory, drill.reach, state.clone()).await?;
+        let mut routes = Vec::new();
+        for route in workload.endpoints().routes() {
+            let clients = route.targets.iter().map(|urls| workload.connect(urls));
+            routes.push((clients.collect::<Result<Vec<_>, _>>()?, route.is_balanced));
+        }
+        let writers = routes.into_iter().enumerate().map(|(number, (clients, balanced))| {
+            let seen = Seen { balanced, ..Seen::default() };
+            tokio::spawn(write(clients, format!("{run}-{number}-"), seen, state.clone()))
+        });
+        let writers = writers.collect();
+        Ok(Self { state, writers, watcher: tokio::spawn(watcher) })
+    }
+
+    /// Returns the state that the clients share.
+    pub(super) fn state(&self) -> &DrillState {
+        &self.state
+    }
+
+    /// Ends them.
+    pub(super) async fn stop(self) -> WriteLog {
+        self.state.over.store(true, Ordering::Relaxed);
+        self.watcher.abort();
+        let leaders = self.state.leaders.lock().seen.clone();
+        let mut writes = WriteLog { seen: Vec::new(), acknowledged: Vec::new(), leaders };
+        for writer in self.writers {
+            let (seen, keys) = writer.await.unwrap_or_default();
+            writes.seen.push(seen);
+            writes.acknowledged.extend(keys);
+        }
+        writes
+    }
+}
+
+/// Writes one key after another, each until it is acknowledged, through one endpoint until that fails.
+async fn write(
+    clients: Vec<Box<dyn StoreClient>>,
+    prefix: String,
+    mut seen: Seen,
+    state: DrillState,
+) -> (Seen, Vec<String>) {
+    let mut keys = Vec::new();
+    let mut others = clients.iter().cycle();
+    let Some(mut client) = others.next() else { return (seen, keys) };
+    for number in 0_u64.. {
+        let key = format!("{prefix}{number:010}");
+        loop {
+            if state.is_over() {
+                return (seen, keys);
+            }
+            if client.put(&key).await {
+                break;
+            }
+            seen.failed_ms.push(state.elapsed_ms());
+            client = others.next().unwrap_or(client);
+            tokio::time::sleep(PAUSE).await;
+        }
+        seen.acknowledged_ms.push(state.elapsed_ms());
+        keys.push(key);
+        tokio::time::sleep(client.write_interval()).await;
+    }
+    (seen, keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_behind_does_not_say_who_leads() {
+        let state = DrillState::start();
+        for (term, leader) in [(2, "a"), (2, "a"), (3, "b"), (2, "a"), (3, "b"), (4, "a")] {
+            state.record_leader(term, leader.to_owned());
+        }
+        let seen = state.leaders.lock().seen.clone();
+        let names: Vec<&str> = seen.iter().map(|(_, name)| name.as_str()).collect();
+        assert_eq!(names, ["a", "b", "a"]);
+    }
+}

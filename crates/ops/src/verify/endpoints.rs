@@ -1,0 +1,71 @@
+//! The endpoints that the drill's clients write to: each server, and the load balancers.
+
+use crate::cluster::layout::Role;
+use crate::inventory::{Host, Inventory};
+use crate::run::address::server_url;
+use crate::run::{said, said_address, said_vip};
+use crate::template::Engine;
+
+/// The client URLs of a cluster.
+pub(crate) struct Endpoints {
+    /// The name and the URLs of each server.
+    pub(crate) servers: Vec<(String, Vec<String>)>,
+    /// The URLs of the load balancers.
+    pub(crate) balancers: Vec<String>,
+}
+
+/// The endpoints of one writer.
+pub(super) struct Route<'a> {
+    /// The URLs of each endpoint, in the order in which the writer fails over.
+    pub(super) targets: Vec<&'a [String]>,
+    /// Whether the endpoints are load balancers.
+    pub(super) is_balanced: bool,
+}
+
+impl Endpoints {
+    /// Collects the `urls` of each server, and the load balancers that forward `port`.
+    pub(crate) fn new(
+        inventory: &Inventory,
+        port: u16,
+        urls: impl Fn(&Host) -> Vec<String>,
+    ) -> Self {
+        let servers = inventory.servers().map(|host| (host.name.clone(), urls(host))).collect();
+        Self { servers, balancers: balancers(inventory, port) }
+    }
+
+    /// Returns one route that starts at each server, and one through the load balancers if there
+    /// are any.
+    pub(super) fn routes(&self) -> Vec<Route<'_>> {
+        let starting_at = |first| {
+            let mut targets: Vec<_> =
+                self.servers.iter().map(|(_, urls)| urls.as_slice()).collect();
+            targets.rotate_left(first);
+            Route { targets, is_balanced: false }
+        };
+        let mut routes: Vec<_> = (0..self.servers.len()).map(starting_at).collect();
+        if !self.balancers.is_empty() {
+            routes.push(Route { targets: self.balancers.chunks(1).collect(), is_balanced: true });
+        }
+        routes
+    }
+}
+
+/// Where the load balancers are that balance `port`.
+fn balancers(inventory: &Inventory, port: u16) -> Vec<String> {
+    let engine = Engine::new();
+    let ports = format!("{port} in (loadbalancer_ports | default([{port}])) and 'yes'");
+    let balances = |host: &&Host| {
+        host.role() == Some(Role::LoadBalancer) && said(&engine, &host.vars, &ports).is_some()
+    };
+    let mut urls: Vec<String> = Vec::new();
+    for host in inventory.hosts.iter().filter(balances) {
+        // A virtual address stands for all that have it.
+        let address = said_vip(&engine, &host.vars)
+            .unwrap_or_else(|| said_address(&engine, &host.name, &host.vars));
+        let url = server_url(&address, port);
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
+    urls
+}

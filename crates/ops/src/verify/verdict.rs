@@ -1,0 +1,141 @@
+//! Judges a drill: whether writes were lost, and whether the members hold the same data.
+
+use serde::Serialize;
+
+use super::clients::WriteLog;
+use super::{Drill, current_view};
+use crate::cluster::drill::{self, Kind, Row};
+use crate::cluster::safety::node_of;
+use crate::cluster::view::{ClusterView, MemberView};
+use crate::distribution::verify::Comparison;
+use crate::error::{ExitCode, Failure};
+use crate::pki::files;
+use crate::{cluster_state, journal};
+
+/// The file in the cluster's state directory that holds the last verdict.
+pub const DRILL_FILE: &str = "drill.json";
+
+/// The hashes of the members' data at one revision.
+#[derive(Debug, Default, Serialize)]
+pub struct MemberHashes {
+    /// The revision at which the members were compared.
+    pub revision: i64,
+    /// The name of each member and the hash of all its keys.
+    pub hashes: Vec<(String, u32)>,
+}
+
+impl MemberHashes {
+    /// Returns whether all members have the same hash.
+    pub(crate) fn is_same(&self) -> bool {
+        self.hashes.iter().all(|(_, hash)| self.hashes.first().is_none_or(|(_, one)| one == hash))
+    }
+}
+
+/// The measurements of a drill.
+#[derive(Debug, Serialize)]
+pub struct Verdict {
+    /// Distinguishes the verdict from the playbook's events in JSON output.
+    event: &'static str,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The failures, in the order in which they were injected.
+    pub failures: Vec<Row>,
+    /// The number of acknowledged writes.
+    pub acknowledged: usize,
+    /// The keys of acknowledged writes that a member lacks.
+    pub lost: Vec<String>,
+    /// The members' hashes.
+    #[serde(flatten)]
+    pub members: MemberHashes,
+    /// The reason why the members could not be compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uncompared: Option<String>,
+}
+
+/// Looks for every acknowledged write on every replica and compares the members. Deletes the
+/// drill's keys if the cluster passed.
+pub(super) async fn judge(
+    drill: &Drill<'_>,
+    failures: &[drill::Failure],
+    writes: WriteLog,
+) -> Result<Verdict, Failure> {
+    let Drill { context, inventory, reach, workload } = *drill;
+    let view = &current_view(context, inventory, reach).await?;
+    let leaders: Vec<(u64, String)> =
+        writes.leaders.iter().map(|(at, id)| (*at, name_of(view, id))).collect();
+    let failures = failures.iter().map(|failure| drill::row(failure, &writes.seen, &leaders));
+    let mut verdict = Verdict {
+        event: "drill",
+        cluster: inventory.cluster_name.clone(),
+        failures: failures.collect(),
+        acknowledged: writes.acknowledged.len(),
+        lost: Vec::new(),
+        members: MemberHashes::default(),
+        uncompared: None,
+    };
+    let silent = |why: String| {
+        let left = workload.leftovers();
+        Failure::new(ExitCode::Error, format!("a server cannot be asked what it has: {why}"))
+            .hint(format!("{left} are left; the next drill removes them"))
+    };
+    let mut replicas = Vec::new();
+    for (name, urls) in workload.replicas(view) {
+        replicas.push((name, workload.connect(&urls)?));
+    }
+    for (name, client) in &replicas {
+        let stored = client.all().await.map_err(|why| silent(format!("{name}: {why}")))?;
+        let is_lost = |key: &&String| stored.get(*key) != Some(*key);
+        verdict.lost.extend(writes.acknowledged.iter().filter(is_lost).cloned());
+    }
+    verdict.lost.sort();
+    verdict.lost.dedup();
+    match workload.compare_members(inventory, reach, view).await.map_err(silent)? {
+        Comparison::Done(hashes) => verdict.members = hashes,
+        Comparison::Skipped(reason) => verdict.uncompared = Some(reason),
+    }
+    if verdict.violation().is_none()
+        && let Some((name, client)) = replicas.last()
+    {
+        client.clear().await.map_err(|why| silent(format!("{name}: {why}")))?;
+    }
+    Ok(verdict)
+}
+
+/// The node of the member with this number.
+fn name_of(view: &ClusterView, id: &str) -> String {
+    let is = |member: &&MemberView| member.id == id || member.id.trim_start_matches('0') == id;
+    let member = view.members.iter().find(is);
+    node_of(member.map_or(id, |member| &member.name)).to_owned()
+}
+
+impl Verdict {
+    /// Describes the first guarantee that the cluster broke, if any.
+    pub fn violation(&self) -> Option<String> {
+        if let Some(first) = self.lost.first() {
+            let count = self.lost.len();
+            return Some(format!("{count} acknowledged writes are LOST, the first is {first}"));
+        }
+        if !self.members.is_same() {
+            let hashes =
+                self.members.hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}"));
+            let hashes = hashes.collect::<Vec<_>>().join(", ");
+            return Some(format!("the members do NOT hold the same: {hashes}"));
+        }
+        let mut rows = self.failures.iter();
+        let row = rows.find(|row| row.failure == Kind::QuorumLost && row.during > 0)?;
+        Some(format!("{} writes were acknowledged WITHOUT a quorum", row.during))
+    }
+
+    /// Stores the verdict with the cluster's state, for `report`.
+    pub(super) fn store(&self) -> Result<(), Failure> {
+        let path = cluster_state::private_directory(&self.cluster)?.join(DRILL_FILE);
+        let kept = serde_json::json!({
+            "at_unix_s": journal::now_unix_s(),
+            "failures": self.failures,
+            "acknowledged": self.acknowledged,
+            "lost": self.lost,
+        });
+        files::write_private(&path, kept.to_string().as_bytes())
+            .map_err(|error| cluster_state::io_failure(&path, &error))
+    }
+}
