@@ -4,21 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::output;
-use crate::cluster::layout::{Distribution, Layout, Role};
 use crate::cluster::snapshots::schedule::duration;
-use crate::error::{ExitCode, Failure, chain};
-use crate::node::client::{self, ClientError};
-use crate::node::config::{S3Config, ServerUrl};
+use crate::error::{ExitCode, Failure};
+use crate::node::config::S3Config;
 use crate::node::snapshots::api::{
     Operation, SnapshotAnswer, SnapshotList, SnapshotRequest, rfc3339,
 };
-use crate::node::trust;
 use crate::node::wire::Sent;
-use crate::pki::{Token, files};
+use crate::ops::snapshot_api::SnapshotApi;
 use crate::secret::Secret;
-
-/// How long a snapshot may take, S3 left aside: K3s's 2 min, for a store that is larger.
-const PATIENCE: Duration = Duration::from_secs(600);
 
 /// What to do.
 #[derive(Debug, clap::Args)]
@@ -205,52 +199,13 @@ impl Common {
     }
 
     async fn ask(&self, request: &SnapshotRequest) -> Result<serde_json::Value, Failure> {
-        let url = ServerUrl::parse(&self.etcd_server)
-            .map_err(|error| Failure::new(ExitCode::BadInput, error))?;
-        let authority = url.authority();
-        let timeout = PATIENCE + request.s3.as_ref().map_or(Duration::ZERO, |s3| s3.timeout);
-        let data_dir = self.data_dir.clone().unwrap_or_else(|| {
-            Layout::new(Distribution::Embedded, Role::Server, None).data_dir.into()
-        });
-        let token = match &self.etcd_token_file {
-            Some(file) => {
-                let text = files::read_private(file).map_err(|error| {
-                    Failure::new(ExitCode::BadInput, format!("{}: {error}", file.display()))
-                })?;
-                text.map(Secret::new)
-            }
-            None => self.etcd_token.clone(),
+        let api = SnapshotApi {
+            url: self.etcd_server.clone(),
+            data_dir: self.data_dir.clone(),
+            token: self.etcd_token.clone(),
+            token_file: self.etcd_token_file.clone(),
         };
-        let Some(token) = token else {
-            let asked = client::snapshot(&data_dir, &authority, request, timeout).await;
-            return asked.map_err(|error| refused(&error));
-        };
-        let token = Token::parse(token.expose())
-            .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
-        let failed = |error: String| {
-            Failure::new(ExitCode::Error, format!("{authority}: {error}"))
-                .hint("is a server running there? see its log")
-        };
-        let trusted = trust::establish(&authority, &token).await;
-        let trusted = trusted.map_err(|error| failed(chain(&error)))?;
-        let body = serde_json::to_vec(request).map_err(|error| failed(error.to_string()))?;
-        let header = crate::node::http::basic("server", &token.password);
-        let answer = trusted.asking_for(timeout);
-        let answer = answer.ask(&authority, "POST", "/db/snapshot", Some(&header), &body).await;
-        let answer = answer.map_err(|error| failed(chain(&error)))?;
-        if answer.status >= 300 {
-            return Err(Failure::new(ExitCode::Error, answer.text()));
-        }
-        answer.json().map_err(|error| failed(chain(&error)))
-    }
-}
-
-/// In the server's own words when it refused.
-fn refused(error: &ClientError) -> Failure {
-    match error {
-        ClientError::Refused { message, .. } => Failure::new(ExitCode::Error, message.clone()),
-        other => Failure::new(ExitCode::Error, chain(other))
-            .hint("snapshots are taken by a running server: see its log"),
+        api.send(request).await
     }
 }
 

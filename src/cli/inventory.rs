@@ -2,18 +2,14 @@
 
 use std::path::Path;
 
-use serde_json::{Map, Value as Json, json};
-
 use super::output::{self, Format};
 use super::vault::VaultArgs;
-use crate::cluster::layout::Role;
 use crate::error::{ExitCode, Failure};
-use crate::inventory::{Connection, Host, Inventory, Need};
+use crate::inventory::{Host, Inventory, Need};
 use crate::ops::inventory_source;
 #[doc(hidden)]
 pub use crate::ops::inventory_source::failure;
-use crate::secret::MASK;
-use crate::template::{Engine, Var};
+use crate::report::inventory as view;
 use crate::yaml::report;
 
 /// Which inventory, for all commands that need one.
@@ -116,8 +112,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         Command::Graph { inventory, output: format } => {
             let inventory = inventory.read(Need::Names)?;
             match format {
-                Format::Text => output::line(&graph(&inventory)),
-                Format::Json => output::json(&groups(&inventory)),
+                Format::Text => output::line(&view::graph(&inventory)),
+                Format::Json => output::json(&view::groups(&inventory)),
             }
         }
         Command::Host { name, inventory, output: format } => {
@@ -132,97 +128,9 @@ fn list(inventory: &Inventory, pattern: &str, format: Format) -> Result<(), Fail
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
     let hosts: Vec<&Host> = names.iter().filter_map(|name| inventory.host(name)).collect();
     if format == Format::Json {
-        // As `ansible-inventory --list` gives it: templates stay what they are.
-        let vars: Map<String, Json> = hosts
-            .iter()
-            .map(|host| {
-                (host.name.clone(), Json::Object(shown_vars(host, &|_, value| value.clone())))
-            })
-            .collect();
-        let mut all = groups(inventory);
-        all.insert("_meta".to_owned(), json!({ "hostvars": vars }));
-        return output::json(&all);
+        return output::json(&view::list(inventory, &hosts));
     }
-    let mut table = output::table(["HOST", "ROLE", "CONNECTION", "GROUPS"]);
-    for host in hosts {
-        let groups: Vec<&str> = host.groups.iter().map(String::as_str).collect();
-        table.add_row([
-            host.name.clone(),
-            role(host).to_owned(),
-            connection(host),
-            groups.join(","),
-        ]);
-    }
-    output::line(&output::render(&mut table))
-}
-
-fn role(host: &Host) -> &'static str {
-    match host.role {
-        Some(Role::Server) => "server",
-        Some(Role::Agent) => "agent",
-        Some(Role::LoadBalancer) => "loadbalancer",
-        None => "-",
-    }
-}
-
-fn connection(host: &Host) -> String {
-    match host.connection() {
-        Connection::Container(it) => format!("{} {}", it.program, it.name),
-        Connection::Local => "local".to_owned(),
-        Connection::Lab { address } => format!("lab {address}"),
-        Connection::Ssh(ssh) => {
-            let user = ssh.user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
-            let is_ipv6 = ssh.address.contains(':');
-            let address = if is_ipv6 { format!("[{}]", ssh.address) } else { ssh.address.clone() };
-            let port = ssh.port.map(|port| format!(":{port}")).unwrap_or_default();
-            format!("ssh {user}{address}{port}")
-        }
-    }
-}
-
-/// Each group's own hosts and the groups below it, but for groups with neither.
-fn groups(inventory: &Inventory) -> Map<String, Json> {
-    let mut all = Map::new();
-    for name in &inventory.named {
-        let mut group = Map::new();
-        let hosts =
-            inventory.own_hosts.get(name).filter(|hosts| !hosts.is_empty() && name != "all");
-        if let Some(hosts) = hosts {
-            group.insert("hosts".to_owned(), json!(hosts));
-        }
-        let children = below(inventory, name);
-        if !children.is_empty() {
-            group.insert("children".to_owned(), json!(children));
-        }
-        if !group.is_empty() {
-            all.insert(name.clone(), Json::Object(group));
-        }
-    }
-    all
-}
-
-fn below<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
-    inventory.children.get(group).map(Vec::as_slice).unwrap_or_default()
-}
-
-/// The tree in the form of `ansible-inventory --graph`.
-fn graph(inventory: &Inventory) -> String {
-    let mut lines = vec!["@all:".to_owned()];
-    for group in below(inventory, "all") {
-        branch(inventory, group, 1, &mut lines);
-    }
-    lines.join("\n")
-}
-
-fn branch(inventory: &Inventory, group: &str, depth: usize, lines: &mut Vec<String>) {
-    let indent = "  |".repeat(depth);
-    lines.push(format!("{indent}--@{group}:"));
-    for child in below(inventory, group) {
-        branch(inventory, child, depth + 1, lines);
-    }
-    for host in inventory.own_hosts.get(group).into_iter().flatten() {
-        lines.push(format!("{indent}  |--{host}"));
-    }
+    output::line(&view::host_table(&hosts))
 }
 
 fn host(inventory: &Inventory, name: &str, format: Format) -> Result<(), Failure> {
@@ -234,92 +142,8 @@ fn host(inventory: &Inventory, name: &str, format: Format) -> Result<(), Failure
             None => failure.hint(format!("there is: {}", known.join(", "))),
         });
     };
-    let vars = rendered_vars(host);
     if format == Format::Json {
-        return output::json(&vars);
+        return output::json(&view::rendered_vars(host));
     }
-    let mut table = output::table(["VARIABLE", "VALUE", "FROM"]);
-    for (name, value) in vars {
-        let value = match value {
-            Json::String(text) => text.escape_debug().to_string(),
-            other => other.to_string(),
-        };
-        let from =
-            host.marks.get(&name).map_or("-".to_owned(), |m| format!("{}:{}", m.file, m.line));
-        table.add_row([name, value, from]);
-    }
-    output::line(&output::render(&mut table))
-}
-
-/// The host's variables, rendered; what cannot be rendered as it is written.
-fn rendered_vars(host: &Host) -> Map<String, Json> {
-    let engine = Engine::new();
-    shown_vars(host, &|name, value| {
-        let lookup = json!(format!("{{{{ {name} }}}}"));
-        match engine.evaluate(&lookup, &host.vars) {
-            Ok(evaluated) if evaluated.secret => Json::from(MASK),
-            Ok(evaluated) => evaluated.value,
-            Err(_) => value.clone(),
-        }
-    })
-}
-
-/// The host's variables, secrets masked; `template` says what is shown for one that a person wrote.
-fn shown_vars(host: &Host, template: &dyn Fn(&str, &Json) -> Json) -> Map<String, Json> {
-    let show = |name: &str, var: &Var| match var {
-        Var::Secret(_) | Var::Sensitive { .. } => Json::from(MASK),
-        Var::Unknown => Json::Null,
-        Var::Plain(value) => value.clone(),
-        Var::Template(value) => template(name, value),
-    };
-    host.vars
-        .iter()
-        .filter(|(name, _)| *name != "groups")
-        .map(|(name, var)| (name.to_owned(), show(name, var)))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::inventory_of;
-
-    #[test]
-    fn the_graph_reads_like_ansibles() {
-        let inventory = inventory_of(
-            "all: {children: {cluster: {children: {servers: {hosts: {s1: }}}, hosts: {x: }}}}",
-        );
-        assert_eq!(
-            graph(&inventory),
-            "@all:\n  |--@ungrouped:\n  |--@cluster:\n  |  |--@servers:\n  |  |  |--s1\n  |  |--x"
-        );
-    }
-
-    #[test]
-    fn secrets_are_masked_also_where_they_are_used() {
-        let inventory = inventory_of(
-            "servers:\n  hosts: {s1: }\n  vars: {token: hunter2, url: 'x-{{ token }}', \
-             bad: '{{ nowhere }}', \
-             config: {agent-token: hunter2}, n: '{{ 1 + 1 }}'}\n",
-        );
-        let vars = rendered_vars(inventory.host("s1").unwrap());
-        let shown = |name: &str| vars.get(name).cloned();
-        assert_eq!(shown("token"), Some(json!(MASK)));
-        assert_eq!(shown("url"), Some(json!(MASK)));
-        assert_eq!(shown("bad"), Some(json!("{{ nowhere }}")));
-        assert_eq!(shown("n"), Some(json!(2)));
-        assert!(!format!("{vars:?}").contains("hunter2"));
-    }
-
-    #[test]
-    fn several_findings_are_one_failure() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("i.yml");
-        std::fs::write(&path, "a: {hosts: {x: , x: , x: }}").unwrap();
-        let inventory = vec![path.display().to_string()];
-        let args = InventoryArgs { inventory, extra_vars: Vec::new(), vault: VaultArgs::default() };
-        let failure = args.load().unwrap_err();
-        assert_eq!(failure.code, ExitCode::BadInput);
-        assert!(failure.message.starts_with("2 findings\n"), "{}", failure.message);
-    }
+    output::line(&view::variable_table(host))
 }

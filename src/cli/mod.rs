@@ -320,14 +320,6 @@ where
         .block_on(future)
 }
 
-/// The inventory that `text` says, for tests of what is made of it.
-#[cfg(test)]
-fn inventory_of(text: &str) -> crate::inventory::Inventory {
-    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
-    std::fs::write(&file, text).unwrap();
-    crate::inventory::Inventory::load(file.path(), crate::inventory::ExtraVars::new()).unwrap()
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;

@@ -7,6 +7,7 @@ pub mod checks;
 pub mod cluster;
 pub(crate) mod defrag;
 mod heartbeat;
+pub(crate) mod inventory;
 mod live;
 pub mod loads;
 pub mod page;

@@ -67,7 +67,8 @@ impl<W: Write + Send> TextSink<W> {
     /// Reports long steps on standard error, unless a live line shows them or the run is quiet.
     pub(crate) fn with_heartbeat(mut self) -> Self {
         if self.live.is_none() && matches!(self.teller, Teller::Whole { .. } | Teller::Short(_)) {
-            self.heartbeat = Some(Heartbeat::start(heartbeat::INTERVAL, k3sup_rs_terminal::output::error));
+            self.heartbeat =
+                Some(Heartbeat::start(heartbeat::INTERVAL, k3sup_rs_terminal::output::error));
         }
         self
     }

@@ -46,6 +46,7 @@ pub mod kubeconfig;
 pub mod local_node;
 pub mod maintenance;
 pub mod membership;
+pub mod node_token;
 mod observer;
 pub mod operation;
 pub mod playbook_run;
@@ -57,6 +58,7 @@ pub mod restore;
 pub mod secrets_encrypt;
 pub mod server;
 pub mod snapshot;
+pub mod snapshot_api;
 pub mod status;
 #[cfg(test)]
 mod testing;

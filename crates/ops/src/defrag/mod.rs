@@ -57,14 +57,14 @@ pub struct DefragOutcome {
 pub struct Defrag<'a> {
     context: &'a Context,
     inventory: Inventory,
-    /// Keeps the connections of the members' sessions open.
-    _reach: Reach,
     distribution: &'static Descriptor,
     timeout_ms: u64,
     /// The voting members that answer, in the order in which they are defragmented.
     members: Vec<Member>,
     problems: Vec<String>,
     was_full: bool,
+    /// Keeps the connections of the members' sessions open.
+    _reach: Reach,
 }
 
 impl<'a> Defrag<'a> {

@@ -1,0 +1,36 @@
+//! Reads the join token from a K3s server.
+
+use std::path::Path;
+
+use crate::cluster::layout::{Distribution, Layout, Role};
+use crate::error::{ExitCode, Failure};
+use crate::protocol::{Facts, Observed, Read};
+use crate::remote::Session;
+use crate::secret::Secret;
+
+/// Longest token file, in bytes.
+const FILE_BYTES_MAX: u64 = 4096;
+
+/// Returns the token in `data_dir`, or else in the data directory of the host's K3s.
+pub async fn read(
+    session: &mut dyn Session,
+    facts: &Facts,
+    data_dir: Option<&Path>,
+) -> Result<Secret, Failure> {
+    let data_dir = match data_dir {
+        Some(path) => path.display().to_string(),
+        None => Layout::on_host(Distribution::K3s, Role::Server, facts).data_dir,
+    };
+    let server = format!("{}/server", data_dir.trim_end_matches('/'));
+    // K3s provides the token under both names.
+    let files = ["node-token", "token"].map(|name| format!("{server}/{name}"));
+    let reads = files.map(|path| Read::File { path, bytes_max: FILE_BYTES_MAX });
+    let failed = |why: String| Failure::new(ExitCode::HostFailed, why);
+    let answers = session.read(reads.to_vec()).await.map_err(|error| failed(error.to_string()))?;
+    for answer in answers {
+        if let Observed::File(Some(token)) = answer.map_err(|error| failed(error.to_string()))? {
+            return Ok(Secret::new(String::from_utf8_lossy(&token).trim()));
+        }
+    }
+    Err(failed(format!("there is no token in {server}")).hint("`k3sup-rs install` makes a server"))
+}
