@@ -3,4 +3,3 @@
 pub use crate::ops::cluster_state::{
     directory, io_failure as failed, known_token, private_directory, token, token_file,
 };
-pub(super) use crate::ops::cluster_state::{forget_ca, next_token, take_next_token};

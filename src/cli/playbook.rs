@@ -8,19 +8,15 @@ use super::observer::Terminal;
 use super::output::{self, Format};
 use super::vault::VaultArgs;
 use crate::error::Failure;
-use crate::inventory::{Inventory, Need};
+use crate::inventory::Inventory;
 #[doc(hidden)]
 pub use crate::ops::Preflight;
 pub(super) use crate::ops::inventory_source::DEFAULT_INVENTORY as INVENTORY;
-pub(super) use crate::ops::journal::new_run_id as run_id;
-pub(super) use crate::ops::playbook_run::EventListener as Watch;
 use crate::ops::playbook_run::PlaybookRun;
 #[doc(hidden)]
 pub use crate::ops::playbook_run::{PlaybookOutcome as Finished, Purpose, ensure_success as ended};
 use crate::ops::{Context, RunOptions};
-use crate::run::Library;
 use crate::run::reach::Asked;
-use crate::secret::Secret;
 
 /// Arguments of every command that runs a playbook.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -116,49 +112,6 @@ impl RunArgs {
         };
         Context::new(options, terminal)
     }
-
-    pub(super) fn hosts(&self, need: Need) -> Result<Inventory, Failure> {
-        self.context().read_inventory(need)
-    }
-
-    pub(super) fn cluster(&self) -> Result<Inventory, Failure> {
-        self.context().inventory()
-    }
-
-    pub(super) fn inventory_for(&self, purpose: Purpose) -> Result<Inventory, Failure> {
-        self.context().inventory_for(purpose)
-    }
-
-    pub(super) fn library(&self, purpose: Purpose) -> Library {
-        self.context().library(purpose)
-    }
-
-    /// A run like this one of another playbook: as a part of a verb that asked already.
-    pub(super) fn part(&self, limit: Option<String>) -> Self {
-        Self {
-            inventory: self.inventory.clone(),
-            limit,
-            tags: Vec::new(),
-            skip_tags: Vec::new(),
-            check: false,
-            diff: self.diff,
-            forks: self.forks,
-            extra_vars: self.extra_vars.clone(),
-            verbose: self.verbose,
-            output: self.output,
-            yes: true,
-            passwords: self.passwords,
-            vault: self.vault.clone(),
-            playbook_dir: self.playbook_dir.clone(),
-            bin_dir: self.bin_dir.clone(),
-            break_lock: self.break_lock,
-            // It cannot wait for a better machine in the middle.
-            preflight: Preflight { skip: true, force: true },
-            quiet: self.quiet,
-            past_fence: true,
-            ansible: AnsibleConfig::default(),
-        }
-    }
 }
 
 /// Runs `playbook` on the inventory that the arguments name.
@@ -176,73 +129,13 @@ pub async fn run_on(
     playbook: &str,
     purpose: Purpose,
 ) -> Result<Finished, Failure> {
-    run_with_login(args, asked, PlaybookRun::new(playbook, purpose).on(inventory)).await
-}
-
-async fn run_with_login(
-    args: &RunArgs,
-    login: &mut Option<Asked>,
-    run: PlaybookRun<'_>,
-) -> Result<Finished, Failure> {
-    let context = match login.take() {
+    let context = match asked.take() {
         Some(login) => args.context().with_login(login),
         None => args.context(),
     };
-    let outcome = run.run(&context).await;
-    *login = context.cached_login();
+    let outcome = PlaybookRun::new(playbook, purpose).on(inventory).run(&context).await;
+    *asked = context.cached_login();
     outcome
-}
-
-pub(super) async fn run_as(
-    args: &RunArgs,
-    asked: &mut Option<Asked>,
-    playbook: &str,
-    token: Secret,
-) -> Result<Finished, Failure> {
-    run_with_token(args, asked, playbook, Purpose::Tend, token).await
-}
-
-pub(super) async fn run_with_token(
-    args: &RunArgs,
-    asked: &mut Option<Asked>,
-    playbook: &str,
-    purpose: Purpose,
-    token: Secret,
-) -> Result<Finished, Failure> {
-    run_with_login(args, asked, PlaybookRun::new(playbook, purpose).with_token(token)).await
-}
-
-pub(super) async fn run_watched(
-    args: &RunArgs,
-    inventory: Inventory,
-    asked: &mut Option<Asked>,
-    playbook: &str,
-    purpose: Purpose,
-    watch: Watch,
-) -> Result<Finished, Failure> {
-    run_with_login(
-        args,
-        asked,
-        PlaybookRun::new(playbook, purpose).on(inventory).with_listener(watch),
-    )
-    .await
-}
-
-/// A playbook that is no file.
-pub(super) struct Typed {
-    /// What it is called.
-    pub(super) name: &'static str,
-    /// Its text.
-    pub(super) text: String,
-    /// Who shows what comes of it.
-    pub(super) watch: Watch,
-}
-
-/// Runs a playbook that is no file, without the operators' lock. Only warnings are shown.
-pub(super) async fn run_typed(args: &RunArgs, typed: Typed) -> Result<Finished, Failure> {
-    let Typed { name, text, watch } = typed;
-    let run = PlaybookRun::ad_hoc(name, text).on(args.hosts(Need::Hosts)?);
-    run.with_listener(watch).run(&args.context()).await
 }
 
 /// Says at the end of a verb what one has `now`, and which `verb` comes next.

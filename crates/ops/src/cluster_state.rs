@@ -30,7 +30,7 @@ fn next_token_file(name: &str) -> Result<PathBuf, Failure> {
 
 /// The token that a rotation under way is about, else `given`, else a new one; kept before any host
 /// is touched, so that it is not lost with the run.
-pub fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
+pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
     let path = next_token_file(name)?;
     let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     let kept = kept.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim()));
@@ -56,7 +56,7 @@ pub fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> 
 }
 
 /// Puts the new token in the place of the old one, which is kept beside it; says where.
-pub fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
     let (path, next) = (token_file(name)?, next_token_file(name)?);
     let old = path.with_file_name(format!("token.old-{}", crate::journal::now_unix_s()));
     match std::fs::rename(&path, &old) {
@@ -100,7 +100,7 @@ pub fn token(inventory: &Inventory) -> Result<Secret, Failure> {
 }
 
 /// Takes the CA's hash out of the token that is kept: the cluster is about to get another CA.
-pub fn forget_ca(name: &str) -> Result<(), Failure> {
+pub(crate) fn forget_ca(name: &str) -> Result<(), Failure> {
     let path = token_file(name)?;
     let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     let Some(token) = kept.and_then(|text| crate::pki::Token::parse(&text).ok()) else {

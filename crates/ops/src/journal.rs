@@ -19,7 +19,7 @@ pub fn now_unix_s() -> u64 {
 }
 
 /// Returns a unique ID for a new run, and its start time in seconds since the Unix epoch.
-pub fn new_run_id() -> (String, String) {
+pub(crate) fn new_run_id() -> (String, String) {
     // One process may start several runs in the same second.
     static STARTED: AtomicU32 = AtomicU32::new(0);
     let stamp = now_unix_s().to_string();

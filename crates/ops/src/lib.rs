@@ -47,7 +47,7 @@ pub mod local_node;
 pub mod maintenance;
 pub mod membership;
 mod observer;
-pub mod operation;
+mod operation;
 pub mod playbook_run;
 pub mod preflight;
 pub mod ready;

@@ -1,7 +1,6 @@
 //! The journal and the cluster lock of an operation that changes hosts without a playbook.
 
-use std::path::Path;
-
+use crate::context::Context;
 use crate::error::{ExitCode, Failure};
 use crate::inventory::Inventory;
 use crate::journal;
@@ -11,30 +10,29 @@ use crate::run::event::{Event, EventSink, Status, TaskResult};
 use crate::run::{Ending, Journal, VerbLock};
 
 /// An operation in progress, which owns a journal and can lock servers.
-pub struct ActiveOperation {
+pub(crate) struct ActiveOperation {
     id: String,
     purpose: String,
-    steal: bool,
+    break_lock: bool,
     journal: Journal,
 }
 
 impl ActiveOperation {
-    /// Begins the journal of `what` (`snapshot save`). `steal`: a lock that another operator holds is
-    /// taken over.
-    pub fn begin(
+    /// Starts the journal of the command `what`, such as `snapshot save`.
+    pub(crate) fn start(
+        context: &Context,
         what: &str,
-        inventory_file: &Path,
         inventory: &Inventory,
-        steal: bool,
     ) -> Result<Self, Failure> {
         let (id, _) = journal::new_run_id();
-        let mut journal = journal::start(&id, what.to_owned(), inventory_file, inventory)?;
+        let mut journal =
+            journal::start(&id, what.to_owned(), &context.options.inventory, inventory)?;
         journal.event(&Event::Run { id: id.clone(), playbook: what.to_owned(), check: false });
-        Ok(Self { id, purpose: what.to_owned(), steal, journal })
+        Ok(Self { id, purpose: what.to_owned(), break_lock: context.options.break_lock, journal })
     }
 
     /// Notes what was done on a host, or why it was not.
-    pub fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
+    pub(crate) fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
         let (status, message) = match done {
             Ok(message) => (Status::Changed, message),
             Err(message) => (Status::Failed, Some(message)),
@@ -46,7 +44,7 @@ impl ActiveOperation {
     }
 
     /// Notes how it came out, and gives that on.
-    pub fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
+    pub(crate) fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
         let ending = match &done {
             Ok(_) => Ending::default(),
             Err(failure) => {
@@ -61,7 +59,7 @@ impl ActiveOperation {
     ///
     /// # Errors
     /// Another one has it, or the host cannot be asked.
-    pub async fn lock(
+    pub(crate) async fn lock(
         &mut self,
         name: &str,
         session: &mut dyn Session,
@@ -74,7 +72,7 @@ impl ActiveOperation {
             Some(Ok(Observed::File(Some(bytes)))) => Some(bytes.as_ref()),
             _ => None,
         };
-        let take = VerbLock::take(root, &self.id, &self.purpose, held, self.steal);
+        let take = VerbLock::take(root, &self.id, &self.purpose, held, self.break_lock);
         let refused = |error: HostError| match error.kind {
             HostErrorKind::Locked => {
                 Failure::new(ExitCode::Locked, format!("{name}: {}", error.message)).hint(
@@ -88,7 +86,7 @@ impl ActiveOperation {
     }
 
     /// Gives it back. A host that is lost lets it run out.
-    pub async fn unlock(&self, session: &mut dyn Session, root: &str) {
+    pub(crate) async fn unlock(&self, session: &mut dyn Session, root: &str) {
         let _ = session.change(vec![VerbLock::give_back(root, &self.id)]).await;
     }
 }

@@ -114,12 +114,7 @@ impl<'a> Defrag<'a> {
             Err(Failure::new(ExitCode::WouldChange, ""))
         } else {
             self.context.confirm("Drop the store's history and defragment its members?")?;
-            let work = ActiveOperation::begin(
-                "defrag",
-                &options.inventory,
-                &self.inventory,
-                options.break_lock,
-            )?;
+            let work = ActiveOperation::start(self.context, "defrag", &self.inventory)?;
             self.run_locked(work).await
         };
         let alarm_cleared = self.was_full && result.is_ok();

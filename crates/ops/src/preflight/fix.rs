@@ -50,8 +50,7 @@ pub(super) async fn fix(
     let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
     let names = names.join(", ");
     context.confirm(&format!("Turn the memory control group on and restart {names}?"))?;
-    let mut work =
-        ActiveOperation::begin("preflight --fix", &context.options.inventory, inventory, false)?;
+    let mut work = ActiveOperation::start(context, "preflight --fix", inventory)?;
     // No kubelet runs without it, so nobody misses them.
     let done = join_all(hosts.iter().map(|host| restarted_with_memory(reach, host))).await;
     let mut failed = Vec::new();

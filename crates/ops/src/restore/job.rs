@@ -101,8 +101,7 @@ impl<'a> RestoreJob<'a> {
             (_, Some(chosen)) => format!("restore --snapshot {}", chosen.requested),
             (_, None) => "restore --resume".to_owned(),
         };
-        let (file, steal) = (&self.context.options.inventory, self.context.options.break_lock);
-        let mut work = ActiveOperation::begin(&what, file, &self.inventory, steal)?;
+        let mut work = ActiveOperation::start(self.context, &what, &self.inventory)?;
         let execution = Execution { job: self, intent, fence, token };
         let done = execution.execute(&mut servers, &mut work, seen, chosen).await;
         servers.unlock().await;

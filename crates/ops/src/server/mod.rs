@@ -3,8 +3,8 @@
 mod session;
 mod wait;
 
-pub use session::ServerSession;
-pub use wait::wait_for_active;
+pub(crate) use session::ServerSession;
+pub(crate) use wait::wait_for_active;
 
 use crate::cluster::layout::{Layout, Role};
 use crate::cluster::view::ClusterView;

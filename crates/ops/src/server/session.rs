@@ -9,20 +9,24 @@ use crate::run::reach::Reach;
 use crate::template::Engine;
 
 /// A server that was reached. The errors of its methods begin with its name.
-pub struct ServerSession {
+pub(crate) struct ServerSession {
     /// The name in the inventory.
-    pub name: String,
+    pub(crate) name: String,
     /// The paths and addresses of its node.
-    pub place: Place,
+    pub(crate) place: Place,
     /// The directory that stands for `/` on a lab host.
-    pub lab_root: Option<String>,
+    pub(crate) lab_root: Option<String>,
     /// The open session.
-    pub session: Box<dyn Session>,
+    pub(crate) session: Box<dyn Session>,
 }
 
 impl ServerSession {
     /// Connects to `host` and locates its node.
-    pub async fn open(inventory: &Inventory, reach: &Reach, host: &Host) -> Result<Self, String> {
+    pub(crate) async fn open(
+        inventory: &Inventory,
+        reach: &Reach,
+        host: &Host,
+    ) -> Result<Self, String> {
         let name = host.name.clone();
         let mut session = super::session(reach, host).await.map_err(|failure| failure.message)?;
         let facts = super::facts(session.as_mut()).await.map_err(|why| format!("{name}: {why}"))?;
@@ -33,13 +37,13 @@ impl ServerSession {
     }
 
     /// Performs one read.
-    pub async fn read(&mut self, read: Read) -> Result<Observed, String> {
+    pub(crate) async fn read(&mut self, read: Read) -> Result<Observed, String> {
         let answer = self.session.read(vec![read]).await.map_err(|why| self.error(&why))?.pop();
         answer.ok_or_else(|| self.unexpected())?.map_err(|why| self.error(&why))
     }
 
     /// Takes one measurement.
-    pub async fn measure(&mut self, what: Measure) -> Result<Measured, String> {
+    pub(crate) async fn measure(&mut self, what: Measure) -> Result<Measured, String> {
         match self.read(Read::Measure(what)).await? {
             Observed::Measured(measured) => Ok(measured),
             _ => Err(self.unexpected()),
@@ -47,13 +51,13 @@ impl ServerSession {
     }
 
     /// Applies one change.
-    pub async fn change(&mut self, change: Change) -> Result<(), String> {
+    pub(crate) async fn change(&mut self, change: Change) -> Result<(), String> {
         let answer = self.session.change(vec![change]).await.map_err(|why| self.error(&why))?.pop();
         answer.ok_or_else(|| self.unexpected())?.map(drop).map_err(|why| self.error(&why))
     }
 
     /// Returns whether the node's service runs, or is being started or restarted.
-    pub async fn is_running(&mut self) -> Result<bool, String> {
+    pub(crate) async fn is_running(&mut self) -> Result<bool, String> {
         match self.read(Read::Service { name: self.place.layout.service.clone() }).await? {
             Observed::Service(service) => Ok(service.active || service.starting),
             _ => Err(self.unexpected()),
@@ -61,7 +65,7 @@ impl ServerSession {
     }
 
     /// Returns the error for a reply of the wrong kind.
-    pub fn unexpected(&self) -> String {
+    pub(crate) fn unexpected(&self) -> String {
         self.error(&"unexpected reply from the executor")
     }
 

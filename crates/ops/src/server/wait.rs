@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// No server answers.
-pub async fn wait_for_active<'a>(
+pub(crate) async fn wait_for_active<'a>(
     context: &Context,
     inventory: &'a Inventory,
     reach: &Reach,

@@ -50,8 +50,7 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     let found = stores.list().await;
     let chosen = choose(&found, &request.name, request.from.as_deref(), &stores.problems)?;
     // Nothing is changed on any host: nobody has to wait for anybody.
-    let mut work =
-        ActiveOperation::begin("snapshot fetch", &context.options.inventory, &inventory, false)?;
+    let mut work = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
     let fetched = keep(request, &inventory, &mut stores, &chosen, key).await;
     let noted = fetched
         .as_ref()

@@ -126,9 +126,7 @@ impl SnapshotStores {
         what: &str,
         act: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let options = &context.options;
-        let mut work =
-            ActiveOperation::begin(what, &options.inventory, inventory, options.break_lock)?;
+        let mut work = ActiveOperation::start(context, what, inventory)?;
         let mut done = Ok(());
         for server in &mut self.servers {
             if done.is_ok() {
