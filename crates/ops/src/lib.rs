@@ -48,7 +48,7 @@ pub mod maintenance;
 pub mod membership;
 pub mod node_token;
 mod observer;
-pub mod operation;
+mod operation;
 pub mod playbook_run;
 pub mod preflight;
 pub mod ready;
