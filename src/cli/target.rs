@@ -1,13 +1,13 @@
 //! Which cluster a command is about, and asking it how it is.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::ask::Passwords;
 use super::observer::Terminal;
 use super::output::Format;
 use super::vault::VaultArgs;
 use crate::cluster::view::ClusterView;
-use crate::error::Failure;
+use crate::error::{ExitCode, Failure};
 use crate::inventory::{Inventory, Need};
 #[doc(hidden)]
 pub use crate::ops::journal::now_unix_s;
@@ -17,6 +17,7 @@ pub use crate::ops::server::{
 };
 use crate::ops::{Context, RunOptions};
 use crate::run::reach::Asked;
+use crate::yaml;
 
 /// Which cluster.
 #[derive(Debug, clap::Args)]
@@ -61,4 +62,12 @@ impl Target {
 /// Returns the cluster as its servers see it.
 pub async fn cluster_view(target: &Target) -> Result<ClusterView, Failure> {
     crate::ops::server::cluster_view(&target.context(Format::Text)).await
+}
+
+/// Reads the inventory file at `path`. Superseded by [`Target::read`].
+#[doc(hidden)]
+pub fn inventory(path: &Path, extra_vars: &[String]) -> Result<Inventory, Failure> {
+    let invalid = |findings: Vec<_>| Failure::new(ExitCode::BadInput, yaml::report(&findings));
+    let extra = Inventory::extra_vars(extra_vars).map_err(invalid)?;
+    Inventory::load(path, extra).map_err(invalid)
 }
