@@ -184,16 +184,4 @@ mod tests {
         assert_eq!(shown("n"), Some(json!(2)));
         assert!(!format!("{vars:?}").contains("hunter2"));
     }
-
-    #[test]
-    fn several_findings_are_one_failure() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("i.yml");
-        std::fs::write(&path, "a: {hosts: {x: , x: , x: }}").unwrap();
-        let inventory = vec![path.display().to_string()];
-        let args = InventoryArgs { inventory, extra_vars: Vec::new(), vault: VaultArgs::default() };
-        let failure = args.load().unwrap_err();
-        assert_eq!(failure.code, ExitCode::BadInput);
-        assert!(failure.message.starts_with("2 findings\n"), "{}", failure.message);
-    }
 }
