@@ -10,5 +10,6 @@ pub mod report;
 pub use compat::*;
 pub use k3sup_rs_executor as executor;
 pub use k3sup_rs_k3s as k3s;
+pub use k3sup_rs_ops as ops;
 pub use k3sup_rs_runner as runner;
 pub use k3sup_rs_ssh as ssh;

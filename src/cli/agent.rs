@@ -4,10 +4,10 @@ use sd_notify::NotifyState;
 
 use super::k3s::K3sOnly;
 use super::server::{NodeArgs, gather, one};
-use crate::error::Failure;
-use crate::node::agent::{Agent, is_registered};
-use crate::node::config::{AgentConfig, Command, Values};
-use crate::node::host;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_node::node::agent::{Agent, is_registered};
+use k3sup_rs_node::node::config::{AgentConfig, Command, Values};
+use k3sup_rs_node::node::host;
 
 const EXAMPLES: &str = "\
 Examples:

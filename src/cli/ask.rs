@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::output::at_rest;
-use crate::error::{ExitCode, Failure};
-use crate::run::reach::Asked;
-use crate::secret::Secret;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_core::secret::Secret;
 
 /// Longer ones are a mistake.
 const PASSWORD_BYTES_MAX: usize = 4096;

@@ -8,8 +8,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
-use crate::error::{ExitCode, Failure};
-use crate::host::{self, Host};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_executor::Host;
 
 /// Arguments of the executor. None is for people.
 #[derive(Debug, clap::Args)]
@@ -68,7 +68,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             output.write_all(format!("{marker}\n").as_bytes()).await?;
             output.flush().await?;
         }
-        host::serve(&Host::detect(args.sha256), input(), output).await
+        k3sup_rs_node_admin::serve(&Host::detect(args.sha256), input(), output).await
     };
     greeted
         .await

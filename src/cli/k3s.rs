@@ -3,7 +3,7 @@
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-use crate::node::config::schema::K3S_ONLY;
+use k3sup_rs_node::node::config::schema::K3S_ONLY;
 
 /// None of K3s's own flags was given.
 #[derive(Debug, Default)]

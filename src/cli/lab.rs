@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use super::output::{self, Format};
-use crate::error::{ExitCode, Failure};
-use crate::lab::hosts::{self, LabHost, LabHostView};
-use crate::lab::{self, LabError};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_lab::hosts;
+use k3sup_rs_lab::hosts::{LabHost, LabHostView};
+use k3sup_rs_lab as lab;
+use k3sup_rs_lab::LabError;
 
 /// What to do with lab hosts.
 #[derive(Debug, clap::Subcommand)]
@@ -152,5 +154,5 @@ fn row(view: &LabHostView) -> [String; 7] {
 }
 
 fn failure(error: &LabError) -> Failure {
-    Failure::new(ExitCode::Error, crate::error::chain(error))
+    Failure::new(ExitCode::Error, k3sup_rs_core::error::chain(error))
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::output::{self, Format};
-use super::playbook::{Purpose, RunArgs};
-use crate::error::Failure;
-use crate::run::reach::fleet;
-use crate::run::{ListedPlay, Options, list};
-use crate::secret::Secret;
+use super::playbook::RunArgs;
+use k3sup_rs_core::error::Failure;
+use crate::ops::playbook_run::Purpose;
+use k3sup_rs_runner::reach::fleet;
+use k3sup_rs_runner::{ListedPlay, Options, list};
+use k3sup_rs_core::secret::Secret;
 
 /// What is shown in the place of a run.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -40,8 +41,9 @@ impl Listing {
             limit: args.limit.clone(),
             ..Options::default()
         };
-        let fleet = fleet(&args.inventory_for(Purpose::Own)?, Secret::default());
-        let plays = list(&args.library(Purpose::Own), name, &fleet, &options)?;
+        let context = args.context();
+        let fleet = fleet(&context.inventory_for(Purpose::Own)?, Secret::default());
+        let plays = list(&context.library(Purpose::Own), name, &fleet, &options)?;
         if args.output == Format::Json {
             return output::json(&plays);
         }

@@ -2,32 +2,31 @@
 
 pub mod adopt;
 pub mod agent;
-pub mod ansible_cfg;
 pub mod ask;
 pub mod bundle;
 pub mod certificate;
+#[doc(hidden)]
 pub mod clusters;
 pub mod completion;
+mod default_inventory;
 pub mod defrag;
 pub mod doctor;
+mod embed;
 pub mod etcd;
 pub mod etcd_snapshot;
-pub mod etcdctl;
 #[cfg(test)]
 mod examples;
 pub mod exec;
-mod fix;
-mod found;
-mod given;
+mod help;
 pub mod host;
 pub mod inventory;
 mod k3s;
 pub mod k3sup;
 pub mod kubeconfig;
 pub mod lab;
-mod leaving;
 pub mod listing;
 pub mod nodes;
+mod observer;
 pub mod os;
 pub mod output;
 pub mod play;
@@ -44,8 +43,6 @@ pub mod restore;
 pub mod runs;
 pub mod secrets_encrypt;
 pub mod server;
-mod server_session;
-mod server_wait;
 pub mod snapshot;
 pub mod snapshot_flags;
 pub mod status;
@@ -56,13 +53,17 @@ pub mod upgrade;
 mod vault;
 pub mod verify;
 pub mod version;
-mod work;
 
 use std::path::Path;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+pub use k3sup_rs_etcdctl as etcdctl;
 
-use crate::error::{ExitCode, Failure};
+pub use embed::run_if_invoked;
+
+use k3sup_rs_core::error::{ExitCode, Failure};
+#[doc(hidden)]
+pub use crate::ops::ansible_cfg;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -78,7 +79,7 @@ Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused 
 
 /// Provision and run highly available clusters over SSH.
 #[derive(Debug, Parser)]
-#[command(name = "k3sup-rs", version = crate::version::own(), about, after_help = AFTER_HELP, propagate_version = true)]
+#[command(name = "k3sup-rs", version = k3sup_rs_core::version::own(), about, after_help = AFTER_HELP, propagate_version = true)]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -191,14 +192,20 @@ pub enum Command {
 
 /// Parses the process's arguments, runs the command and gives the exit code.
 pub fn main() -> u8 {
-    let arguments = match found::with_inventory(arguments()) {
+    let arguments = match default_inventory::with_inventory(arguments()) {
         Ok(arguments) => arguments,
         Err(failure) => return ended(Err(failure)),
     };
-    match Cli::try_parse_from(arguments) {
+    match parse(arguments) {
         Ok(cli) => ended(run(cli.command)),
         Err(error) => usage(&error),
     }
+}
+
+/// Like [`Parser::try_parse_from`], with the commands grouped in the help.
+fn parse(arguments: Vec<std::ffi::OsString>) -> Result<Cli, clap::Error> {
+    let mut matches = help::with_groups(Cli::command()).try_get_matches_from(arguments)?;
+    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
 /// Runs the command line of `k3sup-rs-executor`; gives its exit code.
@@ -210,7 +217,7 @@ pub fn executor() -> u8 {
         Host(host::Args),
     }
     // Not left out: it must stand in the binary.
-    std::hint::black_box(&crate::protocol::MARK);
+    std::hint::black_box(&k3sup_rs_cluster::protocol::MARK);
     match Executor::try_parse() {
         Ok(Executor::Host(args)) => ended(block_on(host::run(args))),
         Err(error) => usage(&error),
@@ -311,14 +318,6 @@ where
         .build()
         .map_err(|error| Failure::new(ExitCode::Error, format!("cannot start: {error}")))?
         .block_on(future)
-}
-
-/// The inventory that `text` says, for tests of what is made of it.
-#[cfg(test)]
-fn inventory_of(text: &str) -> crate::inventory::Inventory {
-    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
-    std::fs::write(&file, text).unwrap();
-    crate::inventory::Inventory::load(file.path(), crate::inventory::ExtraVars::new()).unwrap()
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@ use sd_notify::NotifyState;
 
 use super::k3s::K3sOnly;
 use super::snapshot_flags::SnapshotFlags;
-use crate::error::{ExitCode, Failure};
-use crate::node::config::{self, Command, ServerConfig, Values};
-use crate::node::server::Server;
-use crate::node::{host, reset};
-use crate::secret::Secret;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_node::node::config;
+use k3sup_rs_node::node::config::{Command, ServerConfig, Values};
+use k3sup_rs_node::node::server::Server;
+use k3sup_rs_node::node::{host, reset};
+use k3sup_rs_core::secret::Secret;
 
 const EXAMPLES: &str = "\
 Examples:

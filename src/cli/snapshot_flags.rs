@@ -1,7 +1,7 @@
 //! The flags of `server` about snapshots and S3: K3s's names and environment.
 
 use super::server::{Given, one};
-use crate::secret::Secret;
+use k3sup_rs_core::secret::Secret;
 
 /// When and where snapshots are taken.
 #[derive(Debug, clap::Args)]

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::ask;
-use crate::error::{ExitCode, Failure};
-use crate::secret::Secret;
-use crate::vault::Vault;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::vault::Vault;
 
 /// The label of a password that has none.
 const DEFAULT: &str = "default";

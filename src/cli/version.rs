@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use super::output::{self, Format};
-use crate::error::Failure;
-use crate::protocol::PROTOCOL_VERSION;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_cluster::protocol::PROTOCOL_VERSION;
 
 /// How to show it.
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,7 @@ struct Version {
 /// Prints the version.
 pub fn run(args: &Args) -> Result<(), Failure> {
     let version = Version {
-        k3sup_rs: crate::version::own(),
+        k3sup_rs: k3sup_rs_core::version::own(),
         architecture: std::env::consts::ARCH,
         host_protocol: PROTOCOL_VERSION,
     };

@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::style::{Paint, Style};
 use super::text::clean;
-use crate::error::ExitCode;
+use k3sup_rs_core::error::ExitCode;
 
 /// What of a result is said in other words, or to nobody.
 const SAID: [&str; 15] = [
@@ -95,7 +95,7 @@ impl Answer {
         let rest: Map<String, Json> =
             rest.map(|(key, value)| (key.clone(), value.clone())).collect();
         if !rest.is_empty() && !self.said.contains_key("stdout") {
-            parts.push(crate::yaml::to_text(&Json::Object(rest)).unwrap_or_default());
+            parts.push(k3sup_rs_core::yaml::to_text(&Json::Object(rest)).unwrap_or_default());
         }
         parts.retain(|part| !part.trim().is_empty());
         parts.iter().map(|part| clean(part.trim_end())).collect::<Vec<_>>().join("\n")

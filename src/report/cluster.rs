@@ -4,10 +4,11 @@ use std::fmt::Write as _;
 
 use comfy_table::Table;
 
-use crate::cli::output::{age, bytes, render, table};
-use crate::cluster::quorum::{quorum, survives};
-use crate::cluster::snapshots::SnapshotStanding;
-use crate::cluster::view::{ClusterView, MemberView, NodeView};
+use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
+use crate::ops::units::{age, bytes};
+use k3sup_rs_terminal::table::{render, table};
 
 /// Certificates with fewer days left than this are pointed out.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
@@ -201,7 +202,7 @@ fn warnings(view: &ClusterView, now_unix_s: u64) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::CertificateView;
+    use k3sup_rs_cluster::view::CertificateView;
 
     fn member(name: &str, id: &str, healthy: bool) -> MemberView {
         MemberView {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::short::named;
 use super::text::clean;
-use crate::run::event::Event;
+use k3sup_rs_runner::event::Event;
 
 /// Time between two lines about the same step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(30);

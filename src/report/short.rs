@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::style::Paint;
 use super::text::{self, COUNTS, Count, Detail, clean};
-use crate::run::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
+use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 
 /// A step's time is told when it took so long.
 const LONG: Duration = Duration::from_secs(2);

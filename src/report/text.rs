@@ -2,7 +2,7 @@
 
 use super::style::{Paint, Style};
 use super::terminal::is_control;
-use crate::run::event::{Event, HostRecap, Status, TaskResult};
+use k3sup_rs_runner::event::{Event, HostRecap, Status, TaskResult};
 
 /// Width of a banner, as Ansible's on a terminal of 80 columns.
 const BANNER_WIDTH: usize = 79;

@@ -137,6 +137,7 @@ impl Run<'_> {
         }
         self.tell_others(&step);
         self.context.emit(&Event::Task { name: name.clone(), handler: false });
+        self.context.sinks.lock().report.task_tags(&step.inherited.tags);
         self.conclude(&walk.program, &step, &name, walk.place, jobs, &[walk.place]);
         walk
     }

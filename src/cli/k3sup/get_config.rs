@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::login::Login;
 use super::save::Save;
 use crate::cli::ask::Passwords;
-use crate::error::Failure;
-use crate::run::reach::Reach;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::reach::Reach;
 
 /// Which server, and where to put it.
 #[derive(Debug, clap::Args)]

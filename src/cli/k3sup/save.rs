@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 
 use super::login::{Login, quoted};
-use crate::cli::{clusters, kubeconfig, output};
-use crate::error::Failure;
-use crate::inventory::Inventory;
-use crate::pki::files;
-use crate::run::address;
-use crate::run::reach::Reach;
-use crate::template::Engine;
+use crate::cli::output;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::inventory::Inventory;
+use crate::ops::{cluster_state, kubeconfig};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_distribution::settings;
+use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ansible::template::Engine;
 
 /// Which file, and how.
 #[derive(Clone, Debug, clap::Args)]
@@ -33,10 +34,10 @@ impl Save {
         reach: &Reach,
         login: &Login,
     ) -> Result<(), Failure> {
-        let port = inventory.servers().next().map_or(crate::limits::SUPERVISOR_PORT, |server| {
-            address::server_port(&Engine::new(), &server.vars)
+        let port = inventory.servers().next().map_or(k3sup_rs_core::limits::SUPERVISOR_PORT, |server| {
+            settings::server_port(&Engine::new(), &server.vars)
         });
-        let url = address::server_url(login.address()?, port);
+        let url = settings::server_url(login.address()?, port);
         let config = kubeconfig::fetch(inventory, reach, &self.context, Some(&url)).await?;
         let path =
             std::path::absolute(&self.local_path).unwrap_or_else(|_| self.local_path.clone());
@@ -45,7 +46,7 @@ impl Save {
         } else {
             let text = kubeconfig::text_of(&config)?;
             files::write_private(&path, text.as_bytes())
-                .map_err(|error| clusters::failed(&path, &error))?;
+                .map_err(|error| cluster_state::io_failure(&path, &error))?;
         }
         let context = shell_words::quote(&self.context);
         output::line(&format!(

@@ -2,9 +2,9 @@
 
 use super::html::escaped;
 use super::{Outage, date};
-use crate::cluster::safety::node_of;
-use crate::cluster::view::{ClusterView, NodeView};
-use crate::run::history::{Outcome, Record};
+use k3sup_rs_cluster::safety::node_of;
+use k3sup_rs_cluster::view::{ClusterView, NodeView};
+use k3sup_rs_runner::history::{Outcome, Record};
 
 /// Columns of the drawings' own measure.
 const WIDTH: usize = 1000;

@@ -8,10 +8,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Deserialize;
 
 use super::checks::count;
-use crate::cli::output::{age, bytes};
-use crate::cluster::quorum::{quorum, survives};
-use crate::cluster::view::{CertificateView, ClusterView};
-use crate::run::history::{Outcome, Record};
+use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_cluster::view::{CertificateView, ClusterView};
+use crate::ops::units::{age, bytes};
+use k3sup_rs_runner::history::{Outcome, Record};
 use html::{escaped, table};
 
 /// Certificates with fewer days left than this are pointed out.
@@ -127,7 +127,7 @@ impl Page {
             escaped(&state),
             notes.concat(),
             date(self.at_unix_s),
-            escaped(crate::version::own())
+            escaped(k3sup_rs_core::version::own())
         )
     }
 
@@ -136,7 +136,7 @@ impl Page {
             self.view
                 .members
                 .iter()
-                .find(|member| crate::cluster::safety::node_of(&member.name) == name)
+                .find(|member| k3sup_rs_cluster::safety::node_of(&member.name) == name)
         };
         let rows = self.view.nodes.iter().map(|node| {
             let size = member(&node.name).and_then(|member| member.db_bytes);

@@ -1,8 +1,8 @@
 //! What a page has, and that nothing in it is taken for markup.
 
 use super::*;
-use crate::cluster::view::{MemberView, NodeView};
-use crate::run::Beginning;
+use k3sup_rs_cluster::view::{MemberView, NodeView};
+use k3sup_rs_runner::Beginning;
 
 fn page() -> Page {
     let node = |name: &str, roles: &[&str], ready| NodeView {

@@ -1,0 +1,223 @@
+//! Writes the inventory of a K3s cluster that was installed by other means.
+
+mod discover;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value as Json};
+
+pub use discover::RunningCluster;
+
+use k3sup_rs_k3s::adopted;
+use k3sup_rs_k3s::adopted::{Adopted, Node};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::{Inventory, Source, Sources, is_secret_name};
+use crate::inventory_source::address_and_port;
+use k3sup_rs_core::pki::files;
+use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::with_templates_disabled;
+use crate::{Context, cluster_state};
+use k3sup_rs_core::yaml;
+use discover::discover;
+
+/// The hosts to inspect and how to log in to them.
+#[derive(Clone, Debug, Default)]
+pub struct AdoptRequest {
+    /// At least one host of the cluster, as `[USER@]HOST[:PORT]`.
+    pub hosts: Vec<String>,
+    /// Replaces the inventory file if it exists.
+    pub overwrite: bool,
+    /// The cluster's name; derived from the file's name if `None`.
+    pub name: Option<String>,
+    /// The SSH user for hosts that name none.
+    pub user: Option<String>,
+    /// The SSH port for hosts that name none.
+    pub port: Option<u16>,
+    /// The private key.
+    pub identity: Option<PathBuf>,
+    /// Further arguments for `ssh`.
+    pub ssh_args: Option<String>,
+}
+
+/// An adopted cluster.
+pub struct AdoptOutcome {
+    /// What the hosts reported.
+    pub cluster: RunningCluster,
+    /// The inventory, and the settings that it omits.
+    pub adopted: Adopted,
+    /// The file in which the cluster's token is stored.
+    pub token_file: PathBuf,
+}
+
+/// Inspects the cluster without changing it, stores its token, and writes its inventory to the
+/// path in [`RunOptions::inventory`](crate::RunOptions::inventory).
+pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOutcome, Failure> {
+    let path = &context.options.inventory;
+    let file = path.display().to_string();
+    if path.exists() && !request.overwrite {
+        let failure = Failure::new(ExitCode::Refused, format!("{file} is there already"));
+        return Err(failure.hint("name another with `-o`, or add `--overwrite`"));
+    }
+    let given: Result<Vec<_>, Failure> =
+        request.hosts.iter().map(|host| request.connection(host)).collect();
+    let login = context.login()?;
+    let cluster = discover(given?, &login, context.options.bin_dir.as_deref()).await?;
+
+    let adopted = adopted::inventory(&request.cluster_name(path), &cluster.nodes, is_secret);
+    let text = text_of(&adopted)?;
+    let inventory = understood(&file, &text)?;
+    let token_file = keep_token(&inventory.cluster_name, &cluster.token)?;
+    write(path, &text, request.overwrite)?;
+    Ok(AdoptOutcome { cluster, adopted, token_file })
+}
+
+impl AdoptRequest {
+    /// How a host is reached, as variables of an inventory.
+    fn connection(&self, host: &str) -> Result<Map<String, Json>, Failure> {
+        let (user, place) = match host.rsplit_once('@') {
+            Some((user, place)) => (Some(user), place),
+            None => (self.user.as_deref(), host),
+        };
+        let (address, port) = address_and_port(place)
+            .ok_or_else(|| bad(format!("`{host}` is not `[USER@]HOST[:PORT]`")))?;
+        let key = self
+            .identity
+            .as_ref()
+            .map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
+        let mut vars = Map::new();
+        let mut set = |name: &str, value: Option<Json>| {
+            vars.extend(value.map(|value| (name.to_owned(), value)));
+        };
+        set("ansible_host", Some(address.into()));
+        set("ansible_port", port.or(self.port).map(Json::from));
+        set("ansible_user", user.map(Json::from));
+        set("ansible_ssh_private_key_file", key.map(|path| path.to_string_lossy().into()));
+        set("ansible_ssh_common_args", self.ssh_args.as_deref().map(Json::from));
+        Ok(vars)
+    }
+
+    /// The cluster's name: the file's, unless that says nothing.
+    fn cluster_name(&self, file: &Path) -> String {
+        let stem = file.file_stem().map(|stem| stem.to_string_lossy().to_lowercase());
+        let stem =
+            stem.map(|stem| stem.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-"));
+        let named = stem.map(|stem| stem.trim_matches('-').to_owned());
+        let named = named.filter(|name| !["", "inventory", "hosts"].contains(&name.as_str()));
+        self.name.clone().or(named).unwrap_or_else(|| "default".to_owned())
+    }
+}
+
+fn bad(why: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, why)
+}
+
+/// A running cluster, for commands that work without an inventory file.
+pub struct DiscoveredCluster {
+    /// Its inventory.
+    pub inventory: Json,
+    /// The node on the host that was named.
+    pub name: String,
+    /// Its token.
+    pub token: Secret,
+}
+
+/// The cluster of the host that is reached by `way`.
+pub async fn find_cluster(
+    way: Map<String, Json>,
+    asked: &Asked,
+) -> Result<DiscoveredCluster, Failure> {
+    let address = way.get("ansible_host").cloned();
+    let cluster = discover(vec![way], asked, None).await?;
+    let is_it = |node: &&Node| node.connection.get("ansible_host") == address.as_ref();
+    let name = cluster.nodes.iter().find(is_it).map(|node| node.name.clone()).unwrap_or_default();
+    let adopted = adopted::inventory("default", &cluster.nodes, is_secret);
+    Ok(DiscoveredCluster { inventory: adopted.inventory, name, token: cluster.token })
+}
+
+fn is_secret(name: &str) -> bool {
+    is_secret_name(name) || name == "vpn-auth"
+}
+
+/// The inventory as a file has it.
+fn text_of(adopted: &Adopted) -> Result<String, Failure> {
+    // The hosts chose these values, and an inventory's strings are templates.
+    let inventory = with_templates_disabled(adopted.inventory.clone());
+    let body = yaml::to_text(&inventory).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    Ok(format!(
+        "# What `k3sup-rs adopt` found. What is not in here stays as it is on the hosts; what is changed here is\n\
+         # changed there by `k3sup-rs up`, one server after another.\n{body}"
+    ))
+}
+
+/// The inventory as every other command will read it.
+fn understood(file: &str, text: &str) -> Result<Inventory, Failure> {
+    let wrong = |findings: Vec<yaml::Finding>| {
+        Failure::new(
+            ExitCode::Error,
+            format!("no inventory came of it:\n{}", yaml::report(&findings)),
+        )
+    };
+    let document = yaml::parse(file, text).map_err(wrong)?;
+    let source = Source::new(file, document);
+    let sources = Sources { inventory: vec![source], file: file.to_owned(), ..Sources::default() };
+    Inventory::resolve(&sources).map_err(wrong)
+}
+
+/// Keeps the token where `up` looks for it, and says where that is.
+fn keep_token(cluster: &str, token: &Secret) -> Result<PathBuf, Failure> {
+    let path = cluster_state::token_file(cluster)?;
+    let kept =
+        files::read_private(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
+    let kept = kept.map(|text| Secret::new(text.trim())).filter(|text| !text.is_empty());
+    if kept.is_some_and(|kept| &kept != token) {
+        let message =
+            format!("{} has the token of another cluster called {cluster}", path.display());
+        return Err(Failure::new(ExitCode::Refused, message)
+            .hint("give this one a name of its own: `--name NAME`"));
+    }
+    cluster_state::private_directory(cluster)?;
+    files::write_private(&path, token.expose().as_bytes())
+        .map_err(|error| cluster_state::io_failure(&path, &error))?;
+    Ok(path)
+}
+
+fn write(path: &Path, text: &str, overwrite: bool) -> Result<(), Failure> {
+    let failed = |error| cluster_state::io_failure(path, &error);
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).create_new(!overwrite);
+    let mut file = options.open(path).map_err(failed)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_of_a_host_is_no_template_in_the_inventory() {
+        let labels = serde_json::json!(["a={{ 6 * 7 }}"]);
+        let inventory =
+            serde_json::json!({ "all": { "hosts": { "s1": { "node_labels": labels } } } });
+        let text = text_of(&Adopted { inventory, ..Adopted::default() }).unwrap();
+        let inventory = understood("adopted.yaml", &text).unwrap();
+        let vars = &inventory.host("s1").unwrap().vars;
+        let found = k3sup_rs_ansible::template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
+        assert_eq!(found.unwrap().value, labels);
+    }
+
+    #[test]
+    fn hosts_are_written_as_for_ssh() {
+        for (place, expected) in [
+            ("10.0.0.1", Some(("10.0.0.1", None))),
+            ("a.lan:2222", Some(("a.lan", Some(2222)))),
+            ("fd00::1", Some(("fd00::1", None))),
+            ("[fd00::1]:22", Some(("fd00::1", Some(22)))),
+            ("a:b", None),
+            ("", None),
+        ] {
+            assert_eq!(address_and_port(place), expected, "{place}");
+        }
+    }
+}

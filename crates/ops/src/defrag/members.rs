@@ -1,0 +1,169 @@
+//! The store's members, each reached through the executor on its own host.
+
+use futures::future::join_all;
+use serde::Serialize;
+
+use k3sup_rs_cluster::view::Datastore;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use crate::operation::ActiveOperation;
+use k3sup_rs_cluster::protocol::{Change, Measure, Measured, Observed, Read, StoreEndpoint, StoreMaintenance, StoreStatus};
+use k3sup_rs_runner::reach::Reach;
+use crate::server::ServerSession;
+use crate::{Context, distribution};
+
+/// A voting member that has answered.
+pub(super) struct Member {
+    pub(super) server: ServerSession,
+    /// Its state after the last step.
+    pub(super) status: StoreStatus,
+    /// The size of its database before the first step.
+    pub(super) initial_bytes: u64,
+    endpoint: StoreEndpoint,
+}
+
+/// The state of a member before and after defragmenting.
+#[derive(Clone, Debug, Serialize)]
+pub struct MemberReport {
+    /// The server's name.
+    pub server: String,
+    /// Whether it is the leader.
+    pub leader: bool,
+    /// The initial size of its database.
+    pub bytes_before: u64,
+    /// The current size of its database.
+    pub bytes: u64,
+    /// The part of the database that holds live data.
+    pub in_use_bytes: u64,
+    /// Its quota, if known.
+    pub quota_bytes: Option<u64>,
+}
+
+/// Returns the voting members that answer, and the reason for each server that does not.
+pub(super) async fn find(
+    context: &Context,
+    inventory: &Inventory,
+    reach: &Reach,
+    retry_ms: u64,
+) -> Result<(Vec<Member>, Vec<String>), Failure> {
+    let (mut servers, mut problems) = (Vec::new(), Vec::new());
+    for opened in join_all(inventory.servers().map(|host| open(inventory, reach, host))).await {
+        match opened {
+            Ok(server) => servers.extend(server),
+            Err(problem) => problems.push(problem),
+        }
+    }
+    let distribution = distribution::select(inventory.distribution);
+    let read_status = async |server: &mut ServerSession, retry_ms| {
+        let endpoint = distribution.store_endpoint(server, retry_ms);
+        status(server, endpoint).await
+    };
+    let mut answers = join_all(servers.iter_mut().map(|server| read_status(server, 0))).await;
+    // Waiting is worthwhile only if the store may be full, since K3s then crashes again and again.
+    let may_be_full = answers.iter().flatten().all(|status| status.is_full);
+    if may_be_full && answers.iter().any(Result::is_err) {
+        context.warning(&format!("waiting up to {} s for etcd to come up", retry_ms / 1000));
+        answers = join_all(servers.iter_mut().map(|server| read_status(server, retry_ms))).await;
+    }
+    let mut members = Vec::new();
+    for (server, answer) in servers.into_iter().zip(answers) {
+        match answer {
+            Ok(status) if status.is_learner => {
+                problems.push(format!("{}: skipped, because it is a learner", server.name));
+            }
+            Ok(status) => {
+                let endpoint = distribution.store_endpoint(&server, retry_ms);
+                members.push(Member { initial_bytes: status.size_bytes, server, status, endpoint });
+            }
+            Err(problem) => problems.push(problem),
+        }
+    }
+    match (members.is_empty(), problems.is_empty()) {
+        (false, _) => Ok((members, problems)),
+        (true, true) => Err(Failure::new(ExitCode::Error, "no server has an etcd member")
+            .hint("SQLite and external datastores are maintained with their own tools")),
+        (true, false) => {
+            let message = format!("no member of the store answers\n{}", problems.join("\n"));
+            Err(Failure::new(ExitCode::Unreachable, message).hint(
+                "etcd answers only while a majority of the servers runs; see `k3sup-rs doctor`",
+            ))
+        }
+    }
+}
+
+/// Connects to a server whose service runs; `None` if it has no etcd member.
+async fn open(
+    inventory: &Inventory,
+    reach: &Reach,
+    host: &Host,
+) -> Result<Option<ServerSession>, String> {
+    let mut server = ServerSession::open(inventory, reach, host).await?;
+    let disk = server.read(server.place.disk_read()).await?;
+    if !matches!(disk, Observed::Disk(Some(disk)) if disk.datastore == Datastore::Etcd) {
+        return Ok(None);
+    }
+    if !server.is_running().await? {
+        return Err(format!("{}: its service is not running", server.name));
+    }
+    Ok(Some(server))
+}
+
+async fn status(
+    server: &mut ServerSession,
+    endpoint: StoreEndpoint,
+) -> Result<StoreStatus, String> {
+    match server.measure(Measure::Store(endpoint)).await? {
+        Measured::Store(status) => Ok(status),
+        _ => Err(server.unexpected()),
+    }
+}
+
+fn host_failed(message: String) -> Failure {
+    Failure::new(ExitCode::HostFailed, message).hint(
+        "no key was lost, and the same command continues; --timeout makes it retry for longer",
+    )
+}
+
+impl Member {
+    /// Carries out one step, records it in the journal as `what`, and reads the new state.
+    pub(super) async fn apply(
+        &mut self,
+        work: &mut ActiveOperation,
+        what: &str,
+        step: StoreMaintenance,
+    ) -> Result<(), Failure> {
+        let change = Change::MaintainStore { endpoint: self.endpoint.clone(), step };
+        let result = self.server.change(change).await;
+        work.note(&self.server.name, what, result.clone().map(|()| None));
+        result.map_err(host_failed)?;
+        self.refresh().await
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
+        let new = status(&mut self.server, self.endpoint.clone()).await.map_err(host_failed)?;
+        // K3s may have crashed between the status and the metrics, which have the quota.
+        let quota_bytes = new.quota_bytes.or(self.status.quota_bytes);
+        self.status = StoreStatus { quota_bytes, ..new };
+        Ok(())
+    }
+
+    /// Returns the free space of the file system that holds the database.
+    pub(super) async fn free_bytes(&mut self, database_dir: &str) -> Result<u64, Failure> {
+        let path = format!("{}/{database_dir}", self.endpoint.data_dir);
+        match self.server.read(Read::Space { path }).await.map_err(host_failed)? {
+            Observed::Space { free_bytes, .. } => Ok(free_bytes),
+            _ => Err(host_failed(self.server.unexpected())),
+        }
+    }
+
+    pub(super) fn report(&self) -> MemberReport {
+        MemberReport {
+            server: self.server.name.clone(),
+            leader: self.status.is_leader,
+            bytes_before: self.initial_bytes,
+            bytes: self.status.size_bytes,
+            in_use_bytes: self.status.in_use_bytes,
+            quota_bytes: self.status.quota_bytes,
+        }
+    }
+}

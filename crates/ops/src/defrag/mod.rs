@@ -1,0 +1,203 @@
+//! Frees the store's unused space and clears its NOSPACE alarm.
+
+mod checks;
+mod members;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::Serialize;
+
+pub use members::MemberReport;
+
+use crate::Context;
+use crate::distribution::{self, Descriptor};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use crate::operation::ActiveOperation;
+use k3sup_rs_cluster::protocol::{Observed, StoreMaintenance};
+use k3sup_rs_runner::reach::Reach;
+use crate::units::bytes;
+use members::Member;
+
+/// Options for defragmenting.
+#[derive(Clone, Copy, Debug)]
+pub struct DefragRequest {
+    /// The time for which each step is retried while a member is unavailable.
+    pub timeout: Duration,
+    /// Continues although a voting member is down.
+    pub force: bool,
+}
+
+/// The state of the store before or after defragmenting.
+#[derive(Clone, Debug, Serialize)]
+pub struct DefragReport {
+    /// Whether the operation runs in check mode.
+    pub check: bool,
+    /// The voting members that answer, in the order in which they are defragmented.
+    pub members: Vec<MemberReport>,
+    /// Whether the store had the NOSPACE alarm.
+    pub was_full: bool,
+    /// Whether that alarm was cleared.
+    pub alarm_cleared: bool,
+    /// The reason for each server that is skipped.
+    pub problems: Vec<String>,
+}
+
+/// The result of a defragmentation that was started, or checked in check mode.
+#[derive(Debug)]
+pub struct DefragOutcome {
+    /// The state after the last step that succeeded.
+    pub report: DefragReport,
+    /// The error that stopped it, if any.
+    pub result: Result<(), Failure>,
+}
+
+/// A defragmentation whose preconditions hold.
+pub struct Defrag<'a> {
+    context: &'a Context,
+    inventory: Inventory,
+    distribution: &'static Descriptor,
+    timeout_ms: u64,
+    /// The voting members that answer, in the order in which they are defragmented.
+    members: Vec<Member>,
+    problems: Vec<String>,
+    was_full: bool,
+    /// Keeps the connections of the members' sessions open.
+    _reach: Reach,
+}
+
+impl<'a> Defrag<'a> {
+    /// Inspects the members and checks that defragmenting is safe. Changes nothing.
+    pub async fn prepare(context: &'a Context, request: DefragRequest) -> Result<Self, Failure> {
+        let inventory = context.inventory()?;
+        let reach = context.connector(&inventory)?;
+        let timeout_ms = u64::try_from(request.timeout.as_millis()).unwrap_or(u64::MAX);
+        let (mut members, mut problems) =
+            members::find(context, &inventory, &reach, timeout_ms).await?;
+        let statuses: Vec<_> = members.iter().map(|member| &member.status).collect();
+        problems.extend(checks::preconditions(&statuses, &problems, request.force)?);
+        for problem in &problems {
+            context.warning(&format!("warning: {problem}"));
+        }
+        let was_full = statuses.iter().any(|status| status.is_full);
+        members.sort_by_key(|member| member.status.is_leader);
+        let distribution = distribution::describe(inventory.distribution);
+        Ok(Self {
+            context,
+            inventory,
+            _reach: reach,
+            distribution,
+            timeout_ms,
+            members,
+            problems,
+            was_full,
+        })
+    }
+
+    /// Returns the current state of the members.
+    pub fn report(&self) -> DefragReport {
+        DefragReport {
+            check: self.context.options.check,
+            members: self.members.iter().map(Member::report).collect(),
+            was_full: self.was_full,
+            alarm_cleared: false,
+            problems: self.problems.clone(),
+        }
+    }
+
+    /// Asks for confirmation, then compacts, defragments and clears the alarm under the cluster's
+    /// lock. Returns an error only if it could not start.
+    pub async fn run(mut self) -> Result<DefragOutcome, Failure> {
+        let options = &self.context.options;
+        let result = if options.check {
+            Err(Failure::new(ExitCode::WouldChange, ""))
+        } else {
+            self.context.confirm("Drop the store's history and defragment its members?")?;
+            let work = ActiveOperation::start(self.context, "defrag", &self.inventory)?;
+            self.run_locked(work).await
+        };
+        let alarm_cleared = self.was_full && result.is_ok();
+        Ok(DefragOutcome { report: DefragReport { alarm_cleared, ..self.report() }, result })
+    }
+
+    async fn run_locked(&mut self, mut work: ActiveOperation) -> Result<(), Failure> {
+        let result = async {
+            for Member { server, .. } in &mut self.members {
+                let root = server.lab_root.as_deref().unwrap_or_default();
+                work.lock(&server.name, server.session.as_mut(), root).await?;
+            }
+            self.compact(&mut work).await?;
+            self.defragment(&mut work).await?;
+            self.clear_alarm(&mut work).await
+        };
+        let result = result.await;
+        for Member { server, .. } in &mut self.members {
+            let root = server.lab_root.as_deref().unwrap_or_default();
+            work.unlock(server.session.as_mut(), root).await;
+        }
+        work.end(result)
+    }
+
+    /// Compacts, and waits for every member: space that is not yet free would survive defragmenting.
+    async fn compact(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
+        let revisions = self.members.iter().map(|member| member.status.revision);
+        let revision = revisions.max().unwrap_or_default();
+        for member in &mut self.members {
+            member.apply(work, "compact", StoreMaintenance::Compact { revision }).await?;
+        }
+        self.progress(&format!("compacted to revision {revision}"))
+    }
+
+    async fn defragment(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
+        // Only after the compaction is it known how large each new database will be.
+        for member in &mut self.members {
+            let free_bytes = member.free_bytes(self.distribution.database_dir).await?;
+            checks::room(&member.server.name, &member.status, free_bytes)?;
+        }
+        for done in 0..self.members.len() {
+            let waiting = self.members.get_mut(done..).unwrap_or_default();
+            // The leader may have changed since the last step.
+            for member in waiting.iter_mut() {
+                member.refresh().await?;
+            }
+            waiting.sort_by_key(|member| member.status.is_leader);
+            let Some(member) = waiting.first_mut() else { break };
+            member.apply(work, "defragment", StoreMaintenance::Defragment).await?;
+            let (before, after) = (bytes(member.initial_bytes), bytes(member.status.size_bytes));
+            let text = format!("{}: defragmented from {before} to {after}", member.server.name);
+            self.progress(&text)?;
+        }
+        Ok(())
+    }
+
+    async fn clear_alarm(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
+        // The alarm may also have been raised meanwhile.
+        self.was_full |= self.members.iter().any(|member| member.status.is_full);
+        for member in &self.members {
+            if let Some(warning) =
+                checks::quota(&member.server.name, &member.status, self.distribution)?
+            {
+                self.context.warning(&format!("warning: {warning}"));
+            }
+        }
+        let Some(member) = self.members.last_mut().filter(|_| self.was_full) else { return Ok(()) };
+        let cleared = member.apply(work, "clear the alarm", StoreMaintenance::ClearAlarms).await;
+        cleared.map_err(|failure| checks::explain_failed_write(failure, self.distribution))?;
+        self.progress("the NOSPACE alarm is cleared: the store accepts writes again")?;
+        // A K3s that was crashing needs one more start, which its service manager makes.
+        let (context, timeout_ms) = (self.context, self.timeout_ms);
+        let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
+            let ready = server.read(server.place.ready_read(timeout_ms)).await;
+            if let Ok(Observed::Ready(Err(why))) = ready {
+                context.warning(&format!("warning: {} is not ready yet: {why}", server.name));
+            }
+        });
+        join_all(waits).await;
+        Ok(())
+    }
+
+    fn progress(&self, text: &str) -> Result<(), Failure> {
+        self.context.progress(&format!("* {text}"))
+    }
+}

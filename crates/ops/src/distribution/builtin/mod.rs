@@ -1,0 +1,36 @@
+//! The built-in node as a distribution.
+
+mod credentials;
+mod inspect;
+mod restore;
+mod snapshots;
+mod templates;
+mod upgrade;
+mod verify;
+
+use super::{Descriptor, Distribution};
+use k3sup_rs_cluster::snapshots::SnapshotFormat;
+
+/// The built-in node.
+pub(super) struct Builtin;
+
+impl Distribution for Builtin {
+    fn descriptor(&self) -> &'static Descriptor {
+        &DESCRIPTOR
+    }
+}
+
+static DESCRIPTOR: Descriptor = Descriptor {
+    name: "k3sup-rs",
+    snapshot_format: SnapshotFormat::Embedded,
+    writes_snapshot_metadata: true,
+    service_timeout_ms: 180_000,
+    data_dir_mode: 0o700,
+    store_hash_is_best_effort: false,
+    has_kubernetes: false,
+    joins_with_ca_hash: true,
+    token_rotation_restarts: false,
+    database_dir: "server/db",
+    raise_quota_hint: "raise the quota: set `etcd-arg: [quota-backend-bytes=BYTES]` in the servers' `config`, \
+        and run `k3sup-rs up`",
+};

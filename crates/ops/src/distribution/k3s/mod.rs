@@ -1,0 +1,39 @@
+//! K3s as a distribution.
+
+mod credentials;
+mod inspect;
+mod restore;
+mod snapshots;
+mod templates;
+mod upgrade;
+mod verify;
+
+use super::{Descriptor, Distribution};
+use k3sup_rs_cluster::snapshots::SnapshotFormat;
+
+/// K3s.
+pub(super) struct K3s;
+
+impl Distribution for K3s {
+    fn descriptor(&self) -> &'static Descriptor {
+        &DESCRIPTOR
+    }
+}
+
+static DESCRIPTOR: Descriptor = Descriptor {
+    name: "K3s",
+    snapshot_format: SnapshotFormat::Etcd,
+    writes_snapshot_metadata: false,
+    // Longer than the API server takes to start on a slow machine.
+    service_timeout_ms: 600_000,
+    // Other users read what the agent keeps there.
+    data_dir_mode: 0o755,
+    store_hash_is_best_effort: true,
+    has_kubernetes: true,
+    joins_with_ca_hash: false,
+    token_rotation_restarts: true,
+    database_dir: "server/db/etcd/member",
+    // `up` restarts one server at a time and waits until it is ready, which none can become.
+    raise_quota_hint: "raise the quota: add `etcd-arg+: [quota-backend-bytes=BYTES]` in a file in config.yaml.d \
+        on every server, and restart K3s on all of them (K3s 1.21 has no such setting)",
+};

@@ -1,0 +1,170 @@
+//! Replaces a dead or damaged node with a fresh one.
+
+use std::sync::Arc;
+
+use super::{LeavingNode, assess, converge, install_only_on, report_pending_changes};
+use k3sup_rs_cluster::members::adds_first;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::{Inventory, Place};
+use k3sup_rs_runner::reach::Reach;
+use crate::{Context, Preflight, distribution, preflight, server};
+
+/// The node to replace, and its replacement.
+#[derive(Clone, Debug, Default)]
+pub struct ReplaceRequest {
+    /// The node's name.
+    pub node: String,
+    /// A new address for the node, or another host of the inventory. `None` reuses its host.
+    pub with: Option<String>,
+    /// The treatment of preflight checks on the host that joins.
+    pub preflight: Preflight,
+}
+
+/// The host that takes a node's place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// The same host, with fresh data.
+    SameHost,
+    /// The host at this address, under the node's name.
+    Address(String),
+    /// This other host of the inventory.
+    Host(String),
+}
+
+/// The result of replacing a node.
+#[derive(Debug)]
+pub struct ReplaceOutcome {
+    /// The host that took the node's place.
+    pub replacement: Replacement,
+    /// The lines of the inventory that name the replaced node.
+    pub inventory_lines: Vec<Place>,
+}
+
+/// Replaces a node. The old node leaves only after its replacement has passed all checks.
+pub async fn replace(
+    context: &Context,
+    request: &ReplaceRequest,
+) -> Result<ReplaceOutcome, Failure> {
+    // The new host is checked up front: once the old node has left, no check may stop the run.
+    let context =
+        &context.with_options(|options| options.preflight = Preflight { skip: true, force: true });
+    let mut node = assess(context, &request.node).await?;
+    let other_host = request.with.as_deref().filter(|with| node.inventory.host(with).is_some());
+    install_only_on(&mut node.inventory, &[other_host.unwrap_or(&request.node)]);
+    let (replacement, target) = find_replacement(context, request, &node).await?;
+    let reach = context.connector(&target)?;
+    distribution::select(target.distribution)
+        .check_joining_version(context, &target, &reach)
+        .await?;
+    if !context.options.check {
+        context.confirm(&question(&node, &replacement))?;
+    }
+    let mut changed = false;
+    if let Replacement::Host(_) = replacement {
+        if adds_first(&node.leaving) {
+            changed |= converge(context, target.clone()).await?;
+        }
+        changed |= node.leave(context, "remove.yml").await?;
+        changed |= converge(context, target.without(&request.node)).await?;
+    } else {
+        changed |= node.leave(context, "replace.yml").await?;
+        changed |= converge(context, target).await?;
+    }
+    report_pending_changes(context, changed)?;
+    Ok(ReplaceOutcome { replacement, inventory_lines: node.inventory.places_of(&request.node) })
+}
+
+fn question(node: &LeavingNode, replacement: &Replacement) -> String {
+    let by = match replacement {
+        Replacement::SameHost => {
+            "by itself with fresh data (what is there is set aside)".to_owned()
+        }
+        Replacement::Address(address) => format!("by a fresh host at {address}"),
+        Replacement::Host(name) => format!("by {name}"),
+    };
+    format!("Replace {} {by} in cluster {}?", node.describe(), node.inventory.cluster_name)
+}
+
+/// Returns the replacement and the inventory that contains it, after checking that it can join.
+async fn find_replacement(
+    context: &Context,
+    request: &ReplaceRequest,
+    node: &LeavingNode,
+) -> Result<(Replacement, Inventory), Failure> {
+    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let inventory = &node.inventory;
+    let old = inventory.host(&request.node);
+    let Some(with) = &request.with else {
+        let Some(_) = old else {
+            return Err(bad(format!("{} is not in the inventory", request.node)).hint(
+                "`k3sup-rs remove` takes a node out of the cluster that no host is left of",
+            ));
+        };
+        if !node.reachable {
+            let message = format!("{} cannot be reached, so it cannot join again", request.node);
+            return Err(Failure::new(ExitCode::Unreachable, message).hint(
+                "start the host (its disk may be empty), or give `--with` a new address or another host of \
+                 the inventory; nothing was changed",
+            ));
+        }
+        // A host whose node works is fit for one.
+        if !context.options.check && !node.leaving.healthy {
+            let reach = starting_connector(context, inventory)?;
+            check_fitness(context, request, inventory, &reach, &request.node).await?;
+        }
+        return Ok((Replacement::SameHost, inventory.clone()));
+    };
+    let (replacement, target, name) = if let Some(new) = inventory.host(with) {
+        if new.name == request.node {
+            return Err(bad(format!("{with} cannot replace itself under another name"))
+                .hint("leave `--with` out: the same host then joins with fresh data"));
+        }
+        if old.is_some_and(|old| old.role() != new.role()) {
+            return Err(bad(format!(
+                "{with} and {} are in groups of different meaning",
+                request.node
+            )));
+        }
+        (Replacement::Host(with.clone()), inventory.clone(), with.as_str())
+    } else {
+        let Some(old) = old else {
+            let hint = format!(
+                "add a line such as `{with}: {{ansible_host: …}}` to the group of {} first",
+                request.node
+            );
+            return Err(bad(format!("the inventory has no host {with}")).hint(hint));
+        };
+        let moved = inventory.clone().moved(&old.name, with).map_err(bad)?;
+        (Replacement::Address(with.clone()), moved, old.name.as_str())
+    };
+    if context.options.check {
+        return Ok((replacement, target));
+    }
+    let reach = starting_connector(context, &target)?;
+    let host = target.host(name).ok_or_else(|| bad(format!("the inventory has no host {name}")))?;
+    server::session(&reach, host).await.map_err(|failure| {
+        failure
+            .hint("the new host must be reachable before the old one leaves; nothing was changed")
+    })?;
+    check_fitness(context, request, &target, &reach, name).await?;
+    Ok((replacement, target))
+}
+
+/// Returns a connector that also starts lab hosts, since the one that joins may not run yet.
+fn starting_connector(context: &Context, inventory: &Inventory) -> Result<Reach, Failure> {
+    let reach = Reach::new(inventory, &context.login()?, true, Arc::new(|_, _| {}));
+    Ok(reach.with_binaries(context.options.bin_dir.as_deref()))
+}
+
+async fn check_fitness(
+    context: &Context,
+    request: &ReplaceRequest,
+    inventory: &Inventory,
+    reach: &Reach,
+    name: &str,
+) -> Result<(), Failure> {
+    if request.preflight.skip {
+        return Ok(());
+    }
+    preflight::check_joining_host(context, inventory, reach, name, request.preflight.force).await
+}

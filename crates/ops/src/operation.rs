@@ -1,0 +1,92 @@
+//! The journal and the cluster lock of an operation that changes hosts without a playbook.
+
+use crate::context::Context;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use crate::journal;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, Observed};
+use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_runner::event::{Event, EventSink, Status, TaskResult};
+use k3sup_rs_runner::{Ending, Journal, VerbLock};
+
+/// An operation in progress, which owns a journal and can lock servers.
+pub(crate) struct ActiveOperation {
+    id: String,
+    purpose: String,
+    break_lock: bool,
+    journal: Journal,
+}
+
+impl ActiveOperation {
+    /// Starts the journal of the command `what`, such as `snapshot save`.
+    pub(crate) fn start(
+        context: &Context,
+        what: &str,
+        inventory: &Inventory,
+    ) -> Result<Self, Failure> {
+        let (id, _) = journal::new_run_id();
+        let mut journal =
+            journal::start(&id, what.to_owned(), &context.options.inventory, inventory)?;
+        journal.event(&Event::Run { id: id.clone(), playbook: what.to_owned(), check: false });
+        Ok(Self { id, purpose: what.to_owned(), break_lock: context.options.break_lock, journal })
+    }
+
+    /// Notes what was done on a host, or why it was not.
+    pub(crate) fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
+        let (status, message) = match done {
+            Ok(message) => (Status::Changed, message),
+            Err(message) => (Status::Failed, Some(message)),
+        };
+        self.journal.event(&Event::Task { name: what.to_owned(), handler: false });
+        let (host, task) = (host.to_owned(), what.to_owned());
+        let result = TaskResult { host, task, status, message, ..TaskResult::default() };
+        self.journal.event(&Event::Result(Box::new(result)));
+    }
+
+    /// Notes how it came out, and gives that on.
+    pub(crate) fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
+        let ending = match &done {
+            Ok(_) => Ending::default(),
+            Err(failure) => {
+                Ending { exit: failure.code as u8, message: Some(failure.message.clone()) }
+            }
+        };
+        self.journal.end(&ending);
+        done
+    }
+
+    /// Takes the operators' lock on the host of `session`, which is under `root`.
+    ///
+    /// # Errors
+    /// Another one has it, or the host cannot be asked.
+    pub(crate) async fn lock(
+        &mut self,
+        name: &str,
+        session: &mut dyn Session,
+        root: &str,
+    ) -> Result<(), Failure> {
+        let lost =
+            |error: RemoteError| Failure::new(ExitCode::Unreachable, format!("{name}: {error}"));
+        let held = session.read(vec![VerbLock::read(root)]).await.map_err(lost)?.pop();
+        let held = match &held {
+            Some(Ok(Observed::File(Some(bytes)))) => Some(bytes.as_ref()),
+            _ => None,
+        };
+        let take = VerbLock::take(root, &self.id, &self.purpose, held, self.break_lock);
+        let refused = |error: HostError| match error.kind {
+            HostErrorKind::Locked => {
+                Failure::new(ExitCode::Locked, format!("{name}: {}", error.message)).hint(
+                    "wait until that run is over; if it is not running any more, give --break-lock",
+                )
+            }
+            _ => Failure::new(ExitCode::HostFailed, format!("{name}: {error}")),
+        };
+        let answers = session.change(vec![take]).await.map_err(lost)?;
+        answers.into_iter().try_for_each(|answer| answer.map(drop).map_err(refused))
+    }
+
+    /// Gives it back. A host that is lost lets it run out.
+    pub(crate) async fn unlock(&self, session: &mut dyn Session, root: &str) {
+        let _ = session.change(vec![VerbLock::give_back(root, &self.id)]).await;
+    }
+}

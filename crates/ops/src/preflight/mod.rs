@@ -1,0 +1,131 @@
+//! Checks hosts before anything is changed on them, and diagnoses running clusters.
+
+mod fix;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use k3sup_rs_cluster::checks::{Check, Finding, refusal};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ssh::Progress;
+use k3sup_rs_runner::event::{Event, EventSink};
+use k3sup_rs_runner::reach::{Reach, fleet};
+use k3sup_rs_runner::{Job, Library, Options, Purpose, examine};
+use crate::{Context, cluster_state, journal};
+
+/// Options for the preflight checks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PreflightRequest {
+    /// Fixes what can be fixed, after confirmation, and then checks again.
+    pub fix: bool,
+}
+
+/// Checks whether a cluster can be brought up on the hosts.
+pub async fn preflight(
+    context: &Context,
+    request: PreflightRequest,
+) -> Result<Vec<Finding>, Failure> {
+    let (inventory, reach) = open(context, Purpose::Preflight)?;
+    let limit = context.options.limit.as_deref();
+    let check = || run_checks(context, &inventory, limit, &reach, Purpose::Preflight);
+    let findings = check().await?;
+    if request.fix && fix::fix(context, &inventory, &reach, &findings).await? {
+        return check().await;
+    }
+    Ok(findings)
+}
+
+/// Runs the preflight checks and the checks of a running cluster.
+pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
+    let (inventory, reach) = open(context, Purpose::Doctor)?;
+    run_checks(context, &inventory, context.options.limit.as_deref(), &reach, Purpose::Doctor).await
+}
+
+/// The inventory, and the way to its hosts.
+pub(crate) fn open(context: &Context, purpose: Purpose) -> Result<(Inventory, Reach), Failure> {
+    let inventory = context.inventory()?;
+    if inventory.servers().next().is_none() {
+        return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
+    }
+    let observer = context.clone();
+    let told = move |host: &str, progress: Progress| {
+        if let Progress::Warning(message) = progress {
+            observer.warning(&format!("warning: {host}: {message}"));
+        }
+    };
+    // A cluster that is to come up on a lab has no hosts before somebody starts them.
+    let starts = purpose == Purpose::Preflight;
+    let reach = Reach::new(&inventory, &context.login()?, starts, Arc::new(told))
+        .with_binaries(context.options.bin_dir.as_deref());
+    Ok((inventory, reach))
+}
+
+/// Looks at the hosts of `inventory`.
+async fn run_checks(
+    context: &Context,
+    inventory: &Inventory,
+    limit: Option<&str>,
+    reach: &Reach,
+    purpose: Purpose,
+) -> Result<Vec<Finding>, Failure> {
+    let job = read_only_job(inventory, limit, reach)?;
+    let path = context.options.inventory.to_string_lossy();
+    let (_, findings) =
+        examine(job, purpose, &shell_words::quote(&path), &mut WarningSink(context)).await?;
+    Ok(findings)
+}
+
+/// A job that only looks.
+pub(crate) fn read_only_job<'a>(
+    inventory: &Inventory,
+    limit: Option<&str>,
+    reach: &'a Reach,
+) -> Result<Job<'a>, Failure> {
+    let token = cluster_state::known_token(inventory)?.unwrap_or_default();
+    let (id, stamp) = journal::new_run_id();
+    Ok(Job {
+        playbook: "",
+        library: Library::built_in(),
+        fleet: fleet(inventory, token),
+        options: Options { check: true, limit: limit.map(str::to_owned), ..Options::default() },
+        connector: reach,
+        id,
+        stamp,
+        journal: None,
+        interrupted: Arc::new(AtomicBool::new(false)),
+    })
+}
+
+/// Looks whether a node can come up on the host called `name`, before it takes a place in a cluster
+/// that lives.
+///
+/// # Errors
+/// What would stop it.
+pub(crate) async fn check_joining_host(
+    context: &Context,
+    inventory: &Inventory,
+    reach: &Reach,
+    name: &str,
+    force: bool,
+) -> Result<(), Failure> {
+    let findings = run_checks(context, inventory, None, reach, Purpose::Preflight).await?;
+    // Which data it has is judged when it joins; and what is wrong with the others is no reason.
+    let counts = |found: &&Finding| {
+        found.host.as_deref() == Some(name) && !matches!(found.check, Check::Reach | Check::Data)
+    };
+    let stopping: Vec<&Finding> =
+        findings.iter().filter(counts).filter(|found| found.stops(force)).collect();
+    if stopping.is_empty() { Ok(()) } else { Err(refusal(&stopping)) }
+}
+
+/// What happens on the way is in the findings; only warnings are told at once.
+pub(crate) struct WarningSink<'a>(pub(crate) &'a Context);
+
+impl EventSink for WarningSink<'_> {
+    fn event(&mut self, event: &Event) {
+        if let Event::Warning { message } = event {
+            self.0.warning(&format!("warning: {message}"));
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Renders a file as a host would receive it, without connecting to the host.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_core::pki::Token;
+use crate::playbook_run::Purpose;
+use k3sup_rs_runner::reach::fleet;
+use k3sup_rs_runner::{Wish, preview};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::Var;
+use crate::{Context, cluster_state, distribution, snapshot, token};
+
+/// The file to render, and its host.
+#[derive(Clone, Debug)]
+pub struct RenderRequest {
+    /// The file.
+    pub file: HostFile,
+    /// The host; may be `None` if the choice is unambiguous.
+    pub host: Option<String>,
+    /// Leaves the token and other secrets unmasked.
+    pub with_token: bool,
+    /// Renders user data that bootstraps the cluster instead of joining it.
+    pub first: bool,
+}
+
+/// The files that can be rendered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostFile {
+    /// HAProxy's configuration on a load balancer
+    Haproxy,
+    /// keepalived's configuration on a load balancer
+    Keepalived,
+    /// nginx's configuration on a load balancer
+    Nginx,
+    /// kube-vip's manifest, for K3s
+    KubeVip,
+    /// The manifest of the jobs that watch K3s's snapshots
+    SnapshotMonitor,
+    /// The node's unit for systemd
+    Systemd,
+    /// The node's init script for OpenRC
+    Openrc,
+    /// The node's config.yaml
+    Config,
+    /// User data for a machine that joins by itself on its first boot
+    CloudInit,
+    /// The same for k3OS
+    K3os,
+}
+
+impl HostFile {
+    /// Returns the name on the command line and in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Haproxy => "haproxy",
+            Self::Keepalived => "keepalived",
+            Self::Nginx => "nginx",
+            Self::KubeVip => "kube-vip",
+            Self::SnapshotMonitor => "snapshot-monitor",
+            Self::Systemd => "systemd",
+            Self::Openrc => "openrc",
+            Self::Config => "config",
+            Self::CloudInit => "cloud-init",
+            Self::K3os => "k3os",
+        }
+    }
+
+    /// Whether a host of `role` has such a file.
+    fn is_for(self, role: Option<Role>) -> bool {
+        match self {
+            Self::Haproxy | Self::Keepalived | Self::Nginx => role == Some(Role::LoadBalancer),
+            Self::KubeVip | Self::SnapshotMonitor => role == Some(Role::Server),
+            _ => matches!(role, Some(Role::Server | Role::Agent)),
+        }
+    }
+
+    /// Whether all hosts have the same one.
+    fn is_alike(self) -> bool {
+        matches!(self, Self::Haproxy | Self::Nginx | Self::KubeVip | Self::SnapshotMonitor)
+    }
+
+    /// Returns the template, unless the distribution has its own.
+    pub(crate) fn template(self, role: Option<Role>) -> String {
+        let node = if role == Some(Role::Agent) { "agent" } else { "server" };
+        match self {
+            Self::Haproxy => "haproxy.cfg.j2".to_owned(),
+            Self::Keepalived => "keepalived.conf.j2".to_owned(),
+            Self::Nginx => "nginx.conf.j2".to_owned(),
+            Self::KubeVip => "kube-vip.yaml.j2".to_owned(),
+            Self::SnapshotMonitor => "k3s/snapshot-monitor.yaml.j2".to_owned(),
+            Self::Systemd => format!("{node}.service.j2"),
+            Self::Openrc => format!("{node}.openrc.j2"),
+            Self::Config => format!("{node}.yaml.j2"),
+            Self::CloudInit => "cloud-init.yaml.j2".to_owned(),
+            Self::K3os => "k3os.yaml.j2".to_owned(),
+        }
+    }
+
+    /// Whether the machine that gets it enters the cluster by itself.
+    fn joins(self) -> bool {
+        matches!(self, Self::CloudInit | Self::K3os)
+    }
+}
+
+/// Renders the requested file for a host of `inventory`.
+pub fn render(
+    context: &Context,
+    inventory: &Inventory,
+    request: &RenderRequest,
+) -> Result<String, Failure> {
+    let distribution = distribution::select(inventory.distribution);
+    let host = choose(inventory, request)?;
+    if request.file == HostFile::SnapshotMonitor {
+        monitor_fits(inventory)?;
+    }
+    let fleet = fleet(inventory, known_token(inventory, request)?);
+    let mut vars = BTreeMap::from([
+        ("first".to_owned(), Var::Plain(json!(request.first))),
+        ("with_token".to_owned(), Var::Plain(json!(request.with_token))),
+        ("join_url".to_owned(), Var::Template(json!("{{ entry_url or peers | first }}"))),
+    ]);
+    vars.extend(distribution.template_vars(host)?);
+    let template = distribution.template(request.file, host.role());
+    let wish = Wish { host: &host.name, template: &template, vars, secrets: request.with_token };
+    let shown = preview(&fleet, &context.library(Purpose::Up), wish)?;
+    if shown.origin != "built in" {
+        context.warning(&format!("note: the template is {}", shown.origin));
+    }
+    if request.file.joins() {
+        warn(context, request, &host.name);
+    }
+    if let Some(note) = distribution.render_note(request.file, host) {
+        context.warning(note);
+    }
+    Ok(shown.text)
+}
+
+/// Whether there is something that the jobs could watch.
+fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
+    if !distribution::describe(inventory.distribution).has_kubernetes {
+        let message = "snapshot-monitor is for `distribution: k3s`";
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("servers of this program's own say it themselves: `status`, /metrics"));
+    }
+    snapshot::settings(inventory).map(drop)
+}
+
+/// The host that is named, or the only one that such a file is for.
+fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
+    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let what = request.file.name();
+    let fitting: Vec<&Host> =
+        inventory.hosts.iter().filter(|host| request.file.is_for(host.role())).collect();
+    let names = fitting.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
+    let host = match (&request.host, fitting.as_slice()) {
+        (Some(name), _) => match inventory.host(name) {
+            None => return Err(bad(format!("{name} is not in the inventory"))),
+            Some(host) if request.file.is_for(host.role()) => host,
+            Some(_) => {
+                let hint = format!("it is for {names}");
+                return Err(bad(format!("{what} is nothing for {name}")).hint(hint));
+            }
+        },
+        (None, [host]) => host,
+        (None, [host, ..]) if request.file.is_alike() => host,
+        (None, []) => {
+            let group = match request.file {
+                HostFile::Haproxy | HostFile::Keepalived | HostFile::Nginx => "loadbalancers",
+                _ => "servers",
+            };
+            return Err(bad(format!("no host of the inventory has use for {what}"))
+                .hint(format!("put one into the group {group}")));
+        }
+        (None, _) => {
+            return Err(bad(format!("{what} differs from host to host"))
+                .hint(format!("choose one with --host: {names}")));
+        }
+    };
+    let server = host.role() == Some(Role::Server);
+    let alone = inventory.servers().count() == 1 && inventory.load_balancers().next().is_none();
+    if request.file.joins() && !request.first && server && alone {
+        return Err(bad(format!("there is no server that {} could join", host.name))
+            .hint("--first: it founds the cluster"));
+    }
+    if request.first && !(request.file.joins() && server) {
+        return Err(bad("--first is for servers, with cloud-init and k3os".to_owned()));
+    }
+    Ok(host)
+}
+
+/// The token in the form that a node joins with; any text when it is not shown.
+fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret, Failure> {
+    let known = cluster_state::known_token(inventory)?;
+    if !request.with_token {
+        return Ok(known.unwrap_or_default());
+    }
+    if !request.file.joins() {
+        return Ok(known.unwrap_or_default());
+    }
+    let Some(secret) = known else {
+        return Err(Failure::new(ExitCode::BadInput, "the cluster has no token yet")
+            .hint("`k3sup-rs up` makes one, or give yours: -e @FILE with `token: …` in it"));
+    };
+    let parsed = Token::parse(secret.expose())
+        .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))?;
+    let full = token::full(parsed, &inventory.cluster_name)?;
+    let needs_hash =
+        distribution::describe(inventory.distribution).joins_with_ca_hash && !request.first;
+    if full.ca_hash.is_none() && needs_hash && request.file == HostFile::CloudInit {
+        let message = "the token has no hash of the cluster's CA, and a node joins no cluster that it cannot check";
+        return Err(Failure::new(ExitCode::BadInput, message).hint(
+            "run `k3sup-rs up` first, or give the full token: `k3sup-rs token show` has it",
+        ));
+    }
+    Ok(full.text())
+}
+
+fn warn(context: &Context, request: &RenderRequest, host: &str) {
+    if request.with_token {
+        context.warning(
+            "warning: the output holds the cluster's token: whoever reads it can join the cluster. \
+             Clouds show user data to every process of the machine; replace the token when you can",
+        );
+    } else {
+        context
+            .warning("note: the token is not in the output; its head says where it is looked for");
+    }
+    if request.first {
+        context.warning(&format!(
+            "warning: whenever {host} boots from this with an empty disk it founds a new cluster; \
+             once the cluster is there, render it without --first"
+        ));
+    }
+}

@@ -1,0 +1,169 @@
+//! What is checked while everything still runs.
+
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
+use super::source::SelectedSnapshot;
+use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_cluster::restore::{LogEnd, Seen};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use crate::units;
+
+/// What a server needs beside the data: log segments are made ahead.
+const SPARE_BYTES: u64 = 128 * 1024 * 1024;
+
+/// How many times the size of a snapshot its data may take: it is compressed, and a checkpoint is
+/// written beside it.
+const GROWTH: u64 = 6;
+
+/// Returns the error for a restore that is refused before anything was touched.
+pub(crate) fn refused(message: String) -> Failure {
+    Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
+}
+
+/// Whether a server has the room.
+fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
+    let needed = snapshot_bytes.saturating_mul(GROWTH).saturating_add(SPARE_BYTES);
+    if free >= needed {
+        return Ok(());
+    }
+    Err(format!(
+        "not enough room: {} are free, {} may be needed",
+        units::bytes(free),
+        units::bytes(needed)
+    ))
+}
+
+/// Checks everything; nothing was changed when it refuses. Gives what a person should know.
+pub(super) async fn before(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    seen: &[Seen],
+    first: &str,
+    chosen: Option<&SelectedSnapshot>,
+) -> Result<Vec<String>, Failure> {
+    job.distribution.check_servers(job, servers, seen, first, chosen.is_none()).await?;
+    let mut notes = Vec::new();
+    for host in seen {
+        match (host.reachable, job.is_left_out(&host.name)) {
+            (false, false) => {
+                let halt = k3sup_rs_cluster::restore::Halt::Unreachable(vec![host.name.clone()]);
+                return Err(RestoreJob::halted(&halt, false));
+            }
+            (true, true) => {
+                let message = format!(
+                    "{} can be reached: a server that is left out would go on with its old data",
+                    host.name
+                );
+                return Err(refused(message).hint("take --leave-out away, or switch the host off"));
+            }
+            (false, true) => notes.push(job.distribution.left_out_note(&host.name)),
+            (true, false) => {}
+        }
+    }
+    if let Some(chosen) = chosen {
+        job.distribution.check_snapshot_version(job, servers, seen, &chosen.view).await?;
+    }
+    let bytes = if let Some(chosen) = chosen {
+        chosen.view.bytes
+    } else {
+        // A recovery copies the first server's store, and the other servers receive it.
+        let server = servers.get(first)?;
+        let database = server.path(server.data("server/db/etcd/member/snap/db")).await?;
+        database.map_or(0, |file| file.size)
+    };
+    for server in &mut servers.reached {
+        // The store may be on a disk of its own.
+        let read = Read::Space { path: server.data("server/db") };
+        if let Some(Observed::Space { free_bytes, writable, .. }) =
+            server.read(vec![read]).await?.pop()
+        {
+            let room = writable.and_then(|()| room(free_bytes, bytes));
+            room.map_err(|why| refused(format!("{}: {why}", server.name)))?;
+        }
+    }
+    let serving = servers.reached.iter().find_map(|server| {
+        let view = server.view.as_ref()?;
+        view.leader_id.as_ref().map(|_| view)
+    });
+    match serving {
+        Some(view) => notes.push(format!(
+            "the cluster serves at revision {}: what is written until it stops stays in the data that \
+             is kept aside",
+            view.revision
+        )),
+        None => notes.push("the cluster does not serve".to_owned()),
+    }
+    Ok(notes)
+}
+
+/// The server whose log goes furthest, and what is to be said about it.
+pub(super) async fn furthest(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    seen: &[Seen],
+    from: Option<&str>,
+) -> Result<(String, Vec<String>), Failure> {
+    if let Some(view) = servers.reached.iter().find_map(|server| {
+        server.view.as_ref().filter(|view| view.leader_id.is_some() && view.ready)
+    }) {
+        return Err(refused(format!(
+            "the cluster has its quorum: {} leads",
+            view.leader_id.as_deref().unwrap_or_default()
+        ))
+        .hint(
+            "`k3sup-rs up` brings back what is down; `k3sup-rs restore` goes back to a snapshot",
+        ));
+    }
+    let mut ends: Vec<(LogEnd, String)> = Vec::new();
+    for server in &mut servers.reached {
+        if job.is_left_out(&server.name) {
+            continue;
+        }
+        let read = server.place.log_end_read();
+        if let Some(Observed::LogEnd(Some(end))) = server.read(vec![read]).await?.pop() {
+            ends.push((end, server.name.clone()));
+        }
+    }
+    let data = seen.iter().filter(|host| host.cluster().is_some()).count();
+    let members = servers.reached.iter().filter_map(|server| server.view.as_ref());
+    let voters = members.map(|view| view.members.len()).max().unwrap_or(seen.len());
+    if from.is_none() && seen.iter().all(|host| host.reachable) && data >= quorum(voters) {
+        return Err(refused(format!(
+            "{data} of {voters} servers can be reached and have their data: that is a quorum"
+        ))
+        .hint("`k3sup-rs up` starts them; `recover --from SERVER` insists"));
+    }
+    ends.sort();
+    let best = match from {
+        Some(from) => ends.iter().find(|(_, name)| name == from),
+        None => ends.last(),
+    };
+    let (end, first) = best.ok_or_else(|| {
+        refused("no server that can be reached has a log to recover from".to_owned())
+    })?;
+    let mut notes: Vec<String> = ends
+        .iter()
+        .map(|(end, name)| {
+            format!("{name}: its log ends with entry {} of term {}", end.index, end.term)
+        })
+        .collect();
+    notes.push(format!(
+        "{first} is kept, up to entry {}. What a quorum without it acknowledged later is lost: writes \
+         that only the servers that are away know",
+        end.index
+    ));
+    Ok((first.clone(), notes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_without_room_is_refused_with_both_numbers() {
+        assert_eq!(room(1 << 40, 1 << 30), Ok(()));
+        let refused = room(1 << 28, 1 << 30).unwrap_err();
+        assert!(refused.starts_with("not enough room: "), "{refused}");
+    }
+}

@@ -1,0 +1,263 @@
+//! Carries out what is left, looking again after each step. Servers do steps of one kind side by side.
+
+use super::job::RestoreJob;
+use super::server::RestoreServer;
+use super::servers::RestoreServers;
+use super::source::SelectedSnapshot;
+use super::{RestoreEvent, finalize, token};
+use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage};
+use k3sup_rs_cluster::restore;
+use k3sup_rs_cluster::restore::{Intent, Seen, Step};
+use crate::context::Context;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use crate::operation::ActiveOperation;
+use k3sup_rs_core::pki::Token;
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_runner::reach::fleet;
+use k3sup_rs_runner::{RunSummary, inspect};
+use k3sup_rs_core::secret::Secret;
+use crate::up;
+
+/// How long a reset may take: it reads and writes the whole state.
+pub(crate) const RESET_MS: u64 = 30 * 60 * 1000;
+
+/// Far more looks than any restore takes: one that turns in circles ends.
+const LOOKS_MAX: usize = 1000;
+
+/// One restore on its way.
+pub(crate) struct Execution<'a> {
+    pub(crate) job: &'a RestoreJob<'a>,
+    pub(crate) intent: &'a Intent,
+    /// The fence of all servers, closed.
+    pub(crate) fence: Fence,
+    /// The token that the cluster has in the end.
+    pub(crate) token: Token,
+}
+
+impl Execution<'_> {
+    /// Executes the whole restore under the cluster's lock.
+    pub(super) async fn execute(
+        mut self,
+        servers: &mut RestoreServers<'_>,
+        work: &mut ActiveOperation,
+        seen: &[Seen],
+        chosen: Option<&SelectedSnapshot>,
+    ) -> Result<(), Failure> {
+        let job = self.job;
+        servers.lock(job.name, job.context.options.break_lock).await?;
+        if !seen.iter().any(|host| host.fence.is_some()) {
+            let ready = self.get_ready(servers, seen, chosen).await;
+            ready.map_err(|failure| failure.hint("nothing was stopped"))?;
+        }
+        if chosen.is_some() {
+            super::safety_snapshot::take(job, servers, work).await?;
+        }
+        self.run(servers, work).await?;
+        finalize::run(job, self.intent, servers, work).await
+    }
+
+    /// Does everything that can fail and needs no stopped server: it copies the snapshot to the first server, checks
+    /// the inventory's settings, and downloads the K3s that will be installed.
+    async fn get_ready(
+        &mut self,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        chosen: Option<&SelectedSnapshot>,
+    ) -> Result<(), Failure> {
+        // The user's own playbooks may replace the one that brings the nodes up at the end.
+        let hosts = fleet(&self.job.inventory, Secret::default());
+        inspect(&self.job.context.library(Purpose::Up), up::PLAYBOOK, &hosts, None)?;
+        let first = &self.intent.first;
+        if let Some(chosen) = chosen {
+            self.fence.path = servers.upload(self.job, first, chosen).await?;
+        }
+        self.job.distribution.prepare_restore(self, servers, seen, chosen.is_some()).await?;
+        if self.fence.token_hash != self.fence.past_token_hash {
+            let current = token::current(self.job, servers, first).await?;
+            let mut tokens = current.iter().chain([&self.token]);
+            tokens.try_for_each(|token| token::archive(&self.job.inventory, token))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the host pattern that excludes the servers that are left out, if there are any.
+    pub(crate) fn all_taking_part(&self) -> Option<String> {
+        let left_out = self.job.leave_out;
+        (!left_out.is_empty()).then(|| format!("all:!{}", left_out.join(":!")))
+    }
+
+    /// Runs a playbook, which takes the operators' lock itself. An unreachable agent or load balancer is no failure:
+    /// it must not prevent a restore, or keep the servers fenced.
+    pub(crate) async fn play(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        context: &Context,
+        run: PlaybookRun<'_>,
+    ) -> Result<PlaybookOutcome, Failure> {
+        let token = self.job.distribution.playbook_token(&self.token);
+        servers.unlock().await;
+        let finished = run.with_token(token).run(context).await?;
+        let mut unreachable = finished.summary.unreachable.clone();
+        unreachable.retain(|name| self.intent.servers.contains(name));
+        ensure_success(&RunSummary { unreachable, ..finished.summary.clone() }, false)?;
+        servers.lock(self.job.name, self.job.context.options.break_lock).await?;
+        Ok(finished)
+    }
+
+    /// Returns the context for a playbook on the hosts in `limit`, with `variables` as further extra variables.
+    pub(crate) fn playbook_context(
+        &self,
+        limit: Option<String>,
+        variables: Option<String>,
+    ) -> Context {
+        let mut context = self.job.context.step(limit);
+        context.options.extra_vars.extend(variables);
+        context
+    }
+
+    /// Returns the request for the playbook that installs and configures a server without starting it.
+    pub(crate) fn install_playbook() -> PlaybookRun<'static> {
+        PlaybookRun::new("restore.yml", Purpose::Reset { whole: true })
+    }
+
+    /// Goes on until nothing is left.
+    async fn run(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        work: &mut ActiveOperation,
+    ) -> Result<(), Failure> {
+        let mut last: Option<Step> = None;
+        for _ in 0..LOOKS_MAX {
+            let seen =
+                servers.look(Some(self.intent)).await.map_err(|failure| self.advise(failure))?;
+            let steps = restore::next(self.intent, &seen)
+                .map_err(|halt| self.advise(RestoreJob::halted(&halt, true)))?;
+            let Some(step) = steps.first().cloned() else { return Ok(()) };
+            if last.as_ref() == Some(&step) {
+                let message = format!("it did not help: {}", step.words(self.intent));
+                return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
+            }
+            // No look between two stops: a server that has lost its quorum takes seconds to say so.
+            let now = restore::together(&steps);
+            now.iter().try_for_each(|step| {
+                self.job.report(&RestoreEvent::Step { intent: self.intent, step })
+            })?;
+            let done = self.steps(servers, &seen, now).await;
+            let noted = now.iter().zip(done).map(|(step, done)| self.note(work, step, done));
+            noted.fold(Ok(()), Result::and)?;
+            last = Some(step);
+        }
+        Err(self.advise(Failure::new(ExitCode::Error, "it does not come to an end")))
+    }
+
+    /// Notes how a step ended; a failure says where it stands.
+    fn note(
+        &self,
+        work: &mut ActiveOperation,
+        step: &Step,
+        done: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let words = step.words(self.intent);
+        let noted = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
+        work.note(step.host().unwrap_or("all"), &words, noted);
+        done.map_err(|failure| {
+            let message = format!("{}\nwhile: {words}", failure.message);
+            self.advise(Failure { message, ..failure })
+        })
+    }
+
+    /// Where it stands, and what to do.
+    fn advise(&self, failure: Failure) -> Failure {
+        let failure = failure.hint(
+            "no server with old data can come back by itself meanwhile: those that are not done are \
+             fenced",
+        );
+        if self.intent.operation == Operation::Rollback {
+            return failure.hint("run `k3sup-rs restore --rollback` again to go on");
+        }
+        failure.hint(format!(
+            "run `k3sup-rs {}` again to go on, or `k3sup-rs restore --rollback` to go back",
+            if self.intent.operation == Operation::Recover {
+                "recover"
+            } else {
+                "restore --resume"
+            }
+        ))
+    }
+
+    /// Does steps of one kind; gives how each ended.
+    async fn steps(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        steps: &[Step],
+    ) -> Vec<Result<(), Failure>> {
+        let Some(kind) = steps.first() else { return Vec::new() };
+        let names: Vec<&str> = steps.iter().filter_map(Step::host).collect();
+        let distribution = self.job.distribution;
+        match kind {
+            Step::Fence(_) => {
+                servers
+                    .each(&names, async |one| distribution.close_fence(one, &self.fence).await)
+                    .await
+            }
+            Step::Stop(_) => servers.each(&names, RestoreServer::stop).await,
+            Step::Reset(name) => vec![distribution.reset_store(self, servers, seen, name).await],
+            Step::SetAside(_) => {
+                servers
+                    .each(&names, async |one| distribution.set_aside(one, &self.fence).await)
+                    .await
+            }
+            Step::BringBack(_) => {
+                servers
+                    .each(&names, async |one| distribution.bring_back(self, one, seen).await)
+                    .await
+            }
+            Step::Open(_) => {
+                let first = servers.reached.iter().find(|server| server.name == self.intent.first);
+                let url = first.map(|first| format!("https://{}", first.place.supervisor));
+                servers
+                    .each(&names, async |one| {
+                        distribution.open_fence(self, one, url.as_deref()).await
+                    })
+                    .await
+            }
+            Step::Start(_) => servers.each(&names, RestoreServer::start).await,
+            Step::Join => vec![self.join(servers, seen).await],
+            Step::Finish(_) => servers.each(&names, async |one| self.finish(one).await).await,
+        }
+    }
+
+    /// Returns the fence in the state that lets a server start.
+    pub(crate) fn opened_fence(&self) -> Fence {
+        Fence { stage: Stage::Open, ..self.fence.clone() }
+    }
+
+    /// Takes the fence away; what was done stays known.
+    async fn finish(&self, server: &mut RestoreServer) -> Result<(), Failure> {
+        let cluster = self.job.distribution.restored_cluster_id(self.intent, server);
+        let fence = Fence { cluster, ..self.opened_fence() };
+        if self.intent.operation == Operation::Rollback {
+            let remove = Change::Remove { path: server.data(RESTORED) };
+            server.change(vec![remove]).await?;
+        } else {
+            server.fence(&fence, RESTORED).await?;
+        }
+        let mut changes = self.job.distribution.cleanup(self, server);
+        changes.push(Change::Remove { path: server.data(FENCE) });
+        server.change(changes).await.map(drop)
+    }
+
+    /// Installs the binary, configuration and token on the server `name`, with `variables` as extra variables.
+    pub(crate) async fn install(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        name: &str,
+        variables: Option<String>,
+    ) -> Result<(), Failure> {
+        let context = self.playbook_context(Some(name.to_owned()), variables);
+        self.play(servers, &context, Self::install_playbook()).await?;
+        servers.get(name)?.refresh_facts().await
+    }
+}

@@ -1,0 +1,202 @@
+//! Verifies and cleans up a restored cluster: compares the members' stores, removes nodes that only
+//! the snapshot knew, and waits for the agents.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+
+use super::job::RestoreJob;
+use super::server::RestoreServer;
+use super::servers::RestoreServers;
+use k3sup_rs_cluster::fence::Operation;
+use k3sup_rs_cluster::restore::Intent;
+use k3sup_rs_cluster::view::NodeView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use crate::operation::ActiveOperation;
+use k3sup_rs_cluster::protocol::Observed;
+
+/// How long a node may be silent until it counts as gone: beyond what a heartbeat counts.
+const STRANGERS_LIMIT: Duration = Duration::from_secs(90);
+
+/// How long agents may take to find the cluster again: several heartbeats.
+const AGENTS_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long K3s's members may differ, and how often they are compared meanwhile.
+const AGREE_LIMIT: Duration = Duration::from_secs(15);
+const AGREE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How often nodes are looked at meanwhile.
+const NODES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The old data returns with its old revision, which is below what clients of the restored cluster have seen.
+const STALE_CACHES: &str = "pods that watch the API, such as CoreDNS, ingress controllers and operators, may still \
+    have the restored cluster's objects in their caches: restart them with `kubectl rollout restart`";
+
+/// Verifies and cleans up the cluster after the last step of `intent`.
+pub(super) async fn run(
+    job: &RestoreJob<'_>,
+    intent: &Intent,
+    servers: &mut RestoreServers<'_>,
+    work: &mut ActiveOperation,
+) -> Result<(), Failure> {
+    let undid_reset = intent.operation == Operation::Rollback && intent.cluster.is_some();
+    if job.distribution.descriptor().has_kubernetes && undid_reset && servers.serving().is_some() {
+        job.notice("caches", STALE_CACHES)?;
+    }
+    if let Some(agreed) = verify_members(job, servers).await? {
+        work.note("all", "compare what the members hold", Ok(Some(agreed.clone())));
+        job.notice("agreed", &agreed)?;
+    }
+    for node in forget_strangers(job, servers).await? {
+        let text = format!("node {node} is forgotten: it is not in the inventory and is silent");
+        work.note("all", &format!("forget node {node}"), Ok(None));
+        job.notice("forgotten", &text)?;
+    }
+    let missed = await_agents(job, servers).await?;
+    if !missed.is_empty() {
+        let missed = missed.join(", ");
+        let text = format!("not ready again after a minute: {missed}; `k3sup-rs doctor` says why");
+        work.note("all", "wait for agents", Err(text.clone()));
+        job.notice("missed", &text)?;
+    }
+    Ok(())
+}
+
+/// The result of comparing the members' stores, with its description.
+enum Comparison {
+    Equal(String),
+    Different(String),
+}
+
+/// Checks that all members hold the same data, and describes the result. `None` if no node responds.
+async fn verify_members(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Option<String>, Failure> {
+    let is_best_effort = job.distribution.descriptor().store_hash_is_best_effort;
+    let started_at = Instant::now();
+    loop {
+        let compared = compare(job, servers).await;
+        let is_settled = matches!(compared, Ok(None | Some(Comparison::Equal(_))));
+        if is_best_effort && !is_settled && started_at.elapsed() < AGREE_LIMIT {
+            tokio::time::sleep(AGREE_INTERVAL).await;
+            continue;
+        }
+        return match compared {
+            Ok(Some(Comparison::Different(how))) => Err(Failure::new(ExitCode::HostFailed, how).hint(
+                "`k3sup-rs replace` the one that differs; the old data is kept aside on each server",
+            )),
+            Ok(Some(Comparison::Equal(how))) => Ok(Some(how)),
+            Err(failure) if is_best_effort => {
+                Ok(Some(format!("what the members hold was not compared: {}", failure.message)))
+            }
+            Ok(None) => Ok(None),
+            Err(failure) => Err(failure),
+        };
+    }
+}
+
+/// Compares what all members hold at one revision: the same, or not, in words. `None` when no server has
+/// a node that answers.
+///
+/// # Errors
+/// One does not answer.
+async fn compare(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Option<Comparison>, Failure> {
+    let asked =
+        |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
+    let mut asked = servers.reached.iter_mut().filter(asked);
+    let Some(server) = asked.next() else { return Ok(None) };
+    // The first one says which revision is compared.
+    let (revision, first) = hash_of(server, 0).await?;
+    let mut hashes = vec![(server.name.clone(), first)];
+    let others = asked.map(|server| async move {
+        let (_, hash) = hash_of(server, revision).await?;
+        Ok::<_, Failure>((server.name.clone(), hash))
+    });
+    // All to their ends: a session whose answer is not read is of no use for the next try.
+    for other in join_all(others).await {
+        hashes.push(other?);
+    }
+    if hashes.iter().all(|(_, hash)| *hash == first) {
+        let members = hashes.len();
+        return Ok(Some(Comparison::Equal(format!(
+            "{members} of {members} members hold the same: revision {revision}, hash {first:08x}"
+        ))));
+    }
+    let each: Vec<String> =
+        hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}")).collect();
+    Ok(Some(Comparison::Different(format!(
+        "the members do NOT hold the same at revision {revision}: {}",
+        each.join(", ")
+    ))))
+}
+
+async fn hash_of(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32), Failure> {
+    let read = server.distribution.store_hash_read(server, revision)?;
+    match server.read(vec![read]).await?.last() {
+        Some(Observed::StoreHash(revision, hash)) => Ok((*revision, *hash)),
+        _ => Err(Failure::new(ExitCode::HostFailed, "the executor answers something else")),
+    }
+}
+
+/// Waits until the agents of the inventory that the cluster knows are ready. Gives those that are not
+/// after [`AGENTS_LIMIT`].
+async fn await_agents(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Vec<String>, Failure> {
+    let is_agent = |node: &NodeView| job.inventory.agents().any(|host| host.name == node.name);
+    let begun = Instant::now();
+    loop {
+        let Some(server) = servers.serving() else { return Ok(Vec::new()) };
+        let nodes = server.view.iter().flat_map(|view| &view.nodes);
+        let missed = nodes.filter(|node| is_agent(node) && !node.ready);
+        let missed: Vec<String> = missed.map(|node| node.name.clone()).collect();
+        if missed.is_empty() || begun.elapsed() > AGENTS_LIMIT {
+            return Ok(missed);
+        }
+        tokio::time::sleep(NODES_INTERVAL).await;
+        servers.look(None).await?;
+    }
+}
+
+/// Removes the records of nodes that the inventory does not have and that are silent: the snapshot
+/// knew them. One that is not in the inventory and lives stays. Gives the names of those that went.
+async fn forget_strangers(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<Vec<String>, Failure> {
+    // The node of an adopted server may have another name than its host in the inventory.
+    let node_names =
+        servers.reached.iter().filter_map(|server| job.distribution.adopted_node_name(server));
+    let mut names: Vec<String> = node_names.collect();
+    names.extend(job.inventory.hosts.iter().map(|host| host.name.clone()));
+    let known = |node: &NodeView| names.contains(&node.name);
+    let mut first: BTreeMap<String, u64> = BTreeMap::new();
+    let mut gone = Vec::new();
+    let begun = Instant::now();
+    loop {
+        servers.look(None).await?;
+        let Some(server) = servers.serving() else { return Ok(gone) };
+        let nodes = server.view.as_ref().map(|view| view.nodes.clone()).unwrap_or_default();
+        let mut undecided = false;
+        for node in nodes.iter().filter(|node| !known(node)) {
+            let seen = *first.entry(node.name.clone()).or_insert(node.heartbeat_unix_s);
+            if !node.ready {
+                job.distribution.forget_stale_node(server, &node.name).await?;
+                gone.push(node.name.clone());
+            } else if node.heartbeat_unix_s == seen {
+                // Heard of it just before the snapshot was taken, or lives: the next heartbeat tells.
+                undecided = true;
+            }
+        }
+        if !undecided || begun.elapsed() > STRANGERS_LIMIT {
+            return Ok(gone);
+        }
+        tokio::time::sleep(NODES_INTERVAL).await;
+    }
+}

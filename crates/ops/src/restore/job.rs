@@ -1,0 +1,228 @@
+//! The state that all parts of a restore or recovery share, and the path from its plan to its end.
+
+use super::execution::Execution;
+use super::server::RestoreServer;
+use super::servers::RestoreServers;
+use super::source::SelectedSnapshot;
+use super::{RestoreEvent, RestoreOutcome, token};
+use k3sup_rs_cluster::fence::{Fence, Operation, Stage, aside};
+use k3sup_rs_cluster::k3s::token::short_hash;
+use k3sup_rs_cluster::restore;
+use k3sup_rs_cluster::restore::{Intent, Seen};
+use crate::context::Context;
+use crate::distribution::{self, Distribution};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use crate::operation::ActiveOperation;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_runner::VerbLock;
+use crate::snapshot::{SnapshotSettings, settings};
+
+/// The validated inputs of one restore, rollback or recovery.
+pub(crate) struct RestoreJob<'a> {
+    /// The command's name, for messages and the lock.
+    pub(super) name: &'static str,
+    pub(crate) context: &'a Context,
+    /// Servers that are unreachable and do not take part.
+    pub(super) leave_out: &'a [String],
+    pub(crate) inventory: Inventory,
+    pub(super) distribution: &'static dyn Distribution,
+    pub(super) snapshots: SnapshotSettings,
+}
+
+impl<'a> RestoreJob<'a> {
+    /// Reads the inventory and validates the options.
+    pub(super) fn new(
+        name: &'static str,
+        context: &'a Context,
+        leave_out: &'a [String],
+    ) -> Result<Self, Failure> {
+        if context.options.limit.is_some() || !context.options.tags.is_empty() {
+            let message =
+                format!("`{name}` is for the whole cluster: --limit and --tags do not go with it");
+            return Err(Failure::new(ExitCode::BadInput, message)
+                .hint("--leave-out SERVER goes on without a server that cannot be reached"));
+        }
+        let inventory = context.inventory()?;
+        for server in leave_out {
+            if !inventory.servers().any(|host| host.name == *server) {
+                let message = format!("{server} is no server of the inventory");
+                return Err(Failure::new(ExitCode::BadInput, message));
+            }
+        }
+        let snapshots = settings(&inventory)?;
+        let distribution = distribution::select(inventory.distribution);
+        Ok(Self { name, context, leave_out, inventory, distribution, snapshots })
+    }
+
+    /// Passes `event` to the observer.
+    pub(super) fn report(&self, event: &RestoreEvent<'_>) -> Result<(), Failure> {
+        self.context.observer().restore_event(event)
+    }
+
+    /// Reports a finding of the given `kind`.
+    pub(super) fn notice(&self, kind: &'static str, message: &str) -> Result<(), Failure> {
+        self.report(&RestoreEvent::Notice { kind, message })
+    }
+
+    /// Reports the plan, asks `question`, and executes the plan.
+    pub(super) async fn confirm_and_execute(
+        &self,
+        mut servers: RestoreServers<'_>,
+        seen: &[Seen],
+        intent: &Intent,
+        chosen: Option<&SelectedSnapshot>,
+        notes: &[String],
+        question: &str,
+    ) -> Result<RestoreOutcome, Failure> {
+        let steps = restore::next(intent, seen).map_err(|halt| Self::halted(&halt, false))?;
+        if steps.is_empty() {
+            return Ok(RestoreOutcome::AlreadyDone);
+        }
+        let (fence, token) = self.fence(&mut servers, seen, intent, chosen).await?;
+        let mut notes = notes.to_vec();
+        if intent.operation == Operation::Restore
+            && fence.past_token_hash.is_some()
+            && fence.past_token_hash != fence.token_hash
+        {
+            notes.push(
+                "the snapshot has another token than the cluster: all nodes return to the snapshot's token and \
+                 CAs; if those were replaced because they leaked, rotate them again afterwards"
+                    .to_owned(),
+            );
+        }
+        self.report(&RestoreEvent::Plan { intent, steps: &steps, notes: &notes })?;
+        if self.context.options.check {
+            return Ok(RestoreOutcome::Planned);
+        }
+        self.context.confirm(question)?;
+        let what = match (intent.operation, chosen) {
+            (Operation::Recover, _) => "recover".to_owned(),
+            (Operation::Rollback, _) => "restore --rollback".to_owned(),
+            (_, Some(chosen)) => format!("restore --snapshot {}", chosen.requested),
+            (_, None) => "restore --resume".to_owned(),
+        };
+        let mut work = ActiveOperation::start(self.context, &what, &self.inventory)?;
+        let execution = Execution { job: self, intent, fence, token };
+        let done = execution.execute(&mut servers, &mut work, seen, chosen).await;
+        servers.unlock().await;
+        work.end(done)?;
+        let had_data = |host: &Seen| host.disk.is_some() || host.aside;
+        let backup_directory = (intent.operation != Operation::Rollback
+            && seen.iter().any(had_data))
+        .then(|| format!("server/db/{}", aside(intent.id.split('-').next().unwrap_or_default())));
+        Ok(RestoreOutcome::Done { operation: intent.operation, backup_directory })
+    }
+
+    /// Returns the fence that all servers get, and the token that the cluster has in the end. What an earlier run
+    /// wrote into the fence stays.
+    async fn fence(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+        intent: &Intent,
+        chosen: Option<&SelectedSnapshot>,
+    ) -> Result<(Fence, Token), Failure> {
+        let is_ours = |fence: &&Fence| fence.restore_id == intent.id;
+        let unfinished = seen.iter().filter_map(|host| host.fence.as_ref()).find(is_ours).cloned();
+        let finished = servers
+            .reached
+            .iter()
+            .filter_map(|server| server.restored.as_ref())
+            .find(is_ours)
+            .cloned();
+        let (token, past_token_hash) = if let Some(fence) =
+            unfinished.as_ref().or(finished.as_ref())
+        {
+            (token::of_fence(self, servers, intent, fence).await?, fence.past_token_hash.clone())
+        } else {
+            let current = token::current(self, servers, &intent.first).await?;
+            let hash = current.as_ref().map(|token| short_hash(&token.password));
+            match chosen {
+                Some(chosen) => {
+                    let bundled = chosen.bundled_token.as_ref();
+                    (token::of_snapshot(self, servers, &chosen.view, bundled).await?, hash)
+                }
+                None => (current, hash),
+            }
+        };
+        let token = token.map_or_else(token::generate, Ok)?;
+        let before = if let Some(fence) = unfinished {
+            fence
+        } else {
+            let disks = seen.iter().filter_map(|host| host.disk.as_ref());
+            let superseded = disks
+                .flat_map(|disk| disk.supersedes.iter().cloned().chain([disk.cluster_id.clone()]));
+            let mut fence = Fence {
+                snapshot: chosen.map(|chosen| chosen.requested.clone()).unwrap_or_default(),
+                since_unix_s: crate::journal::now_unix_s(),
+                supersedes: superseded.filter(|id| !id.is_empty()).collect(),
+                token_hash: Some(short_hash(&token.password)),
+                past_token_hash,
+                ..Fence::default()
+            };
+            self.distribution.record_old_cluster(servers, intent, seen, &mut fence).await;
+            fence
+        };
+        let reason = match intent.operation {
+            Operation::Rollback => "a restore is being undone",
+            Operation::Recover => "a lost quorum is being recovered",
+            Operation::Restore | Operation::Superseded => "the cluster is being restored",
+        };
+        let before = Fence { reason: reason.to_owned(), by: VerbLock::owner(), ..before };
+        Ok((restore::fence_of(intent, Stage::Closed, &before), token))
+    }
+
+    /// Returns the error for a plan that cannot proceed.
+    pub(super) fn halted(halt: &restore::Halt, begun: bool) -> Failure {
+        let code = match halt {
+            restore::Halt::Unreachable(_) => ExitCode::Unreachable,
+            restore::Halt::OtherFence { .. } => ExitCode::Refused,
+        };
+        let mut failure = Failure::new(code, halt.to_string());
+        if matches!(halt, restore::Halt::Unreachable(_)) {
+            failure = failure.hint(
+                "make it reachable; or give --leave-out SERVER for each server that is gone for good",
+            );
+        }
+        if begun { failure } else { failure.hint("nothing was stopped or changed") }
+    }
+
+    /// Where a server has its snapshots.
+    pub(super) fn snapshot_dir(&self, server: &RestoreServer) -> String {
+        let installed =
+            server.installed().and_then(|installed| installed.setting("etcd-snapshot-dir"));
+        let said = self.snapshots.dir.clone().or(installed.map(str::to_owned));
+        said.unwrap_or_else(|| server.data("server/db/snapshots"))
+    }
+
+    pub(super) fn is_left_out(&self, server: &str) -> bool {
+        self.leave_out.iter().any(|name| name == server)
+    }
+
+    pub(super) fn without_left_out(&self, mut intent: Intent) -> Intent {
+        intent.servers.retain(|server| !self.is_left_out(server));
+        intent
+    }
+
+    /// A new one, with all servers that are not left out.
+    pub(super) fn intent(
+        &self,
+        operation: Operation,
+        first: String,
+        seen: &[Seen],
+        now: &str,
+    ) -> Result<Intent, Failure> {
+        let mut random = [0_u8; 4];
+        getrandom::fill(&mut random)
+            .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
+        let servers = seen.iter().map(|host| host.name.clone());
+        Ok(Intent {
+            id: format!("{now}-{}", hex::encode(random)),
+            operation,
+            first,
+            cluster: None,
+            servers: servers.filter(|name| !self.is_left_out(name)).collect(),
+        })
+    }
+}

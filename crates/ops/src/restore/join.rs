@@ -1,0 +1,56 @@
+//! The last step of a restore: the playbook of `up` starts or joins every node that is not up.
+
+use super::execution::Execution;
+use super::servers::RestoreServers;
+use super::token;
+use k3sup_rs_cluster::fence::{FENCE, Fence};
+use k3sup_rs_cluster::restore::Seen;
+use k3sup_rs_core::error::Failure;
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
+use crate::up;
+
+impl Execution<'_> {
+    /// Brings up all nodes, updates this machine's credentials, and records that in the first server's fence.
+    pub(super) async fn join(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        seen: &[Seen],
+    ) -> Result<(), Failure> {
+        let first = &self.intent.first;
+        let host = seen.iter().find(|host| host.name == *first);
+        let ca_hash = host.and_then(|host| host.disk.as_ref()?.ca_hash.as_deref());
+        if let Some(warning) = token::make_current(&self.job.inventory, &self.token, ca_hash)? {
+            self.job.notice("token", &warning)?;
+        }
+        let outcome = self.job.distribution.join_nodes(self, servers).await?;
+        // The CAs may have changed.
+        self.job.distribution.store_credentials(&outcome).await?;
+        if host.is_some_and(|host| host.fence.is_some()) {
+            let fence = Fence { joined: true, ..self.opened_fence() };
+            servers.get(first)?.fence(&fence, FENCE).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the playbook of `up`. Reports agents and load balancers that are unreachable.
+    pub(crate) async fn bring_up(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        limit: Option<String>,
+        variables: Option<String>,
+    ) -> Result<PlaybookOutcome, Failure> {
+        let context = self.playbook_context(limit, variables.clone());
+        let finished =
+            self.play(servers, &context, PlaybookRun::new(up::PLAYBOOK, Purpose::Up)).await?;
+        if !finished.summary.unreachable.is_empty() {
+            let names = finished.summary.unreachable.join(",");
+            let variables = variables.map(|json| format!(" -e '{json}'"));
+            let text = format!(
+                "cannot reach {names}; when that works again, run `k3sup-rs up --limit {names}{}`",
+                variables.unwrap_or_default()
+            );
+            self.job.notice("unreachable", &text)?;
+        }
+        Ok(finished)
+    }
+}

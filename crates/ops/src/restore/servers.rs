@@ -1,0 +1,168 @@
+//! The servers of a restore as a group: connecting, observing, locking, and steps in parallel.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::future::join_all;
+
+use super::check::refused;
+use super::job::RestoreJob;
+use super::server::{RestoreServer, put};
+use super::source::SelectedSnapshot;
+use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed};
+use k3sup_rs_runner::VerbLock;
+use k3sup_rs_runner::reach::Reach;
+
+/// All servers of the inventory.
+pub(crate) struct RestoreServers<'a> {
+    hosts: Vec<&'a Host>,
+    pub(crate) reached: Vec<RestoreServer>,
+    lock: Option<String>,
+}
+
+impl<'a> RestoreServers<'a> {
+    /// Connects to all that can be reached.
+    pub(crate) async fn connect(job: &'a RestoreJob<'_>) -> Result<RestoreServers<'a>, Failure> {
+        let reach = Reach::new(&job.inventory, &job.context.login()?, true, Arc::new(|_, _| {}))
+            .with_binaries(job.context.options.bin_dir.as_deref());
+        let hosts: Vec<&Host> = job.inventory.servers().collect();
+        let tried = hosts.iter().map(|host| async {
+            let server = RestoreServer::connect(job, &reach, host).await;
+            // Whether a restore can continue without the server is decided later.
+            if let Err(failure) = &server
+                && !job.is_left_out(&host.name)
+            {
+                job.context.warning(&format!("warning: {}", failure.message));
+            }
+            server.ok()
+        });
+        let reached: Vec<RestoreServer> = join_all(tried).await.into_iter().flatten().collect();
+        if let Some(server) = reached.iter().find(|server| !server.data("").starts_with('/')) {
+            let (name, path) = (&server.name, &server.place.layout.data_dir);
+            return Err(refused(format!(
+                "{name}: `data-dir` is the relative path {path}; make it absolute"
+            )));
+        }
+        Ok(Self { hosts, reached, lock: None })
+    }
+
+    /// Looks at all servers. With an intent, also at what it moved aside.
+    pub(crate) async fn look(&mut self, intent: Option<&Intent>) -> Result<Vec<Seen>, Failure> {
+        let looks = self.reached.iter_mut().map(|server| server.look(intent));
+        let looked: Vec<Seen> = join_all(looks).await.into_iter().collect::<Result<_, _>>()?;
+        let seen = self.hosts.iter().map(|host| {
+            let found = looked.iter().find(|seen| seen.name == host.name).cloned();
+            found.unwrap_or_else(|| Seen { name: host.name.clone(), ..Seen::default() })
+        });
+        Ok(seen.collect())
+    }
+
+    /// Returns the servers that take part in `intent`.
+    pub(crate) fn taking_part(
+        &mut self,
+        intent: &Intent,
+    ) -> impl Iterator<Item = &mut RestoreServer> {
+        self.reached.iter_mut().filter(|server| intent.servers.contains(&server.name))
+    }
+
+    /// Returns a server whose node served when it was last observed.
+    pub(super) fn serving(&mut self) -> Option<&mut RestoreServer> {
+        let serves = |view: &ClusterView| view.ready && view.leader_id.is_some();
+        self.reached.iter_mut().find(|server| server.view.as_ref().is_some_and(serves))
+    }
+
+    /// The server of this name.
+    pub(crate) fn get(&mut self, name: &str) -> Result<&mut RestoreServer, Failure> {
+        self.reached.iter_mut().find(|server| server.name == name).ok_or_else(|| unreached(name))
+    }
+
+    /// Does `work` on the servers of these names, side by side; gives how it ended on each.
+    pub(crate) async fn each(
+        &mut self,
+        names: &[&str],
+        work: impl AsyncFn(&mut RestoreServer) -> Result<(), Failure>,
+    ) -> Vec<Result<(), Failure>> {
+        let mut all: HashMap<String, &mut RestoreServer> =
+            self.reached.iter_mut().map(|server| (server.name.clone(), server)).collect();
+        let each = names.iter().map(|name| {
+            let (server, work) = (all.remove(*name), &work);
+            async move { work(server.ok_or_else(|| unreached(name))?).await }
+        });
+        join_all(each).await
+    }
+
+    /// What is known of the last restore that ended.
+    pub(crate) fn last_restore(&self) -> Option<Intent> {
+        let known = self.reached.iter().filter_map(|server| server.restored.as_ref());
+        known.max_by_key(|fence| fence.since_unix_s).map(|fence| Intent {
+            id: fence.restore_id.clone(),
+            operation: fence.operation,
+            first: fence.first.clone(),
+            cluster: (!fence.cluster.is_empty()).then(|| fence.cluster.clone()),
+            servers: fence.servers.clone(),
+        })
+    }
+
+    /// Takes the operators' lock on all servers.
+    pub(crate) async fn lock(&mut self, purpose: &str, steal: bool) -> Result<(), Failure> {
+        let id = format!("{}-{}", crate::journal::now_unix_s(), std::process::id());
+        self.lock = Some(id.clone());
+        for server in &mut self.reached {
+            let root = server.root();
+            let held = server.read(vec![VerbLock::read(&root)]).await?.pop();
+            let held = match &held {
+                Some(Observed::File(Some(bytes))) => Some(bytes.as_ref()),
+                _ => None,
+            };
+            let change = VerbLock::take(&root, &id, purpose, held, steal);
+            if let Err(failure) = server.change(vec![change]).await {
+                self.unlock().await;
+                return Err(Failure { code: ExitCode::Locked, ..failure });
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the lock back.
+    pub(crate) async fn unlock(&mut self) {
+        let Some(id) = self.lock.take() else { return };
+        let each = self.reached.iter_mut().map(|server| {
+            let give_back = VerbLock::give_back(&server.root(), &id);
+            server.change(vec![give_back])
+        });
+        // One that is lost lets it run out.
+        join_all(each).await;
+    }
+
+    /// Puts the snapshot on the server that is restored from it; gives where it is there.
+    pub(super) async fn upload(
+        &mut self,
+        job: &RestoreJob<'_>,
+        first: &str,
+        chosen: &SelectedSnapshot,
+    ) -> Result<String, Failure> {
+        let Some(local) = &chosen.local else { return Ok(chosen.path.clone()) };
+        let server = self.get(first)?;
+        let dir = job.snapshot_dir(server);
+        let path = format!("{dir}/{}", chosen.view.name);
+        let content = FileContent::Local {
+            path: local.to_string_lossy().into_owned(),
+            sha256: chosen.view.sha256.clone().unwrap_or_default(),
+            size: chosen.view.bytes,
+        };
+        let mut changes = server.directories();
+        changes.push(Change::MakeDirectory { path: dir, mode: 0o700, owner: None, group: None });
+        changes.push(put(path.clone(), content));
+        server.change(changes).await?;
+        Ok(path)
+    }
+}
+
+/// Says that the server of this name is not among those that were reached.
+fn unreached(name: &str) -> Failure {
+    Failure::new(ExitCode::Unreachable, format!("{name} cannot be reached"))
+}

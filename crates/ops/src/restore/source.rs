@@ -1,0 +1,274 @@
+//! Which snapshot: a file of this machine, one of S3, a name on a server, or the newest one.
+
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use super::RestoreRequest;
+use super::job::RestoreJob;
+use super::server::RestoreServer;
+use super::servers::RestoreServers;
+use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_core::secret::Secret;
+use crate::snapshot::KeySource;
+use crate::units;
+
+/// A snapshot that was read to its end.
+pub(super) struct SelectedSnapshot {
+    /// As it was asked for.
+    pub(super) requested: String,
+    /// What it is.
+    pub(super) view: SnapshotView,
+    /// Where it is on the server that is restored first.
+    pub(super) path: String,
+    /// Where it is on this machine.
+    pub(super) local: Option<PathBuf>,
+    /// The token that came with it in a bundle.
+    pub(super) bundled_token: Option<Secret>,
+    /// What was fetched is there as long as this is.
+    _scratch: Option<TempDir>,
+}
+
+impl SelectedSnapshot {
+    pub(super) fn describe(&self) -> String {
+        let taken =
+            std::time::UNIX_EPOCH + std::time::Duration::from_secs(self.view.created_unix_s);
+        let cluster = match self.view.cluster_id.as_str() {
+            "" => String::new(),
+            id => format!(" of cluster {id},"),
+        };
+        format!(
+            "snapshot {}: revision {}, {} keys,{cluster} taken {} ({}), verified",
+            self.view.name,
+            self.view.revision,
+            self.view.keys.unwrap_or(0),
+            humantime::format_rfc3339_seconds(taken),
+            units::bytes(self.view.bytes),
+        )
+    }
+}
+
+fn bad(message: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, message).hint("nothing was stopped or changed")
+}
+
+/// Finds and verifies the snapshot; gives also the server that is restored first.
+pub(super) async fn choose(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    request: &RestoreRequest,
+) -> Result<(SelectedSnapshot, String), Failure> {
+    let RestoreRequest { snapshot: wanted, first_server, key, .. } = request;
+    let to = first_server.as_deref();
+    let usable = |server: &&RestoreServer| {
+        !job.is_left_out(&server.name) && job.distribution.runs_store(server)
+    };
+    let some = servers.reached.iter().find(usable).map(|server| server.name.clone());
+    let first = to.map(str::to_owned).or(some);
+    let first =
+        first.ok_or_else(|| Failure::new(ExitCode::Unreachable, "no server can be reached"))?;
+    if job.inventory.servers().all(|host| host.name != first) || job.is_left_out(&first) {
+        return Err(bad(format!("{first} is no server that takes part")));
+    }
+    if Path::new(wanted).is_file() {
+        return local_file(job, wanted, key).map(|chosen| (chosen, first));
+    }
+    if key.is_given() {
+        return Err(bad(format!(
+            "--passphrase-file and --identity decrypt a bundle on this machine, and there is no file {wanted}"
+        )));
+    }
+    if let Some(path) = wanted.strip_prefix("s3://") {
+        let (bucket, name) = named_bucket(job, path)?;
+        return fetched(job, wanted, &bucket, name).await.map(|chosen| (chosen, first));
+    }
+    let bucket = job.snapshots.s3.as_ref().map(Bucket::open).transpose();
+    let bucket = bucket.map_err(|error| bad(chain(&error)))?;
+    match find(job, servers, bucket.as_ref(), wanted, to).await? {
+        SnapshotLocation::InS3(name) => {
+            let bucket = bucket.ok_or_else(|| bad("there is no S3"))?;
+            fetched(job, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
+        }
+        SnapshotLocation::On(server, path) => {
+            let read = Read::Snapshot { path: path.clone() };
+            let answer = servers.get(&server)?.read(vec![read]).await?.pop();
+            let Some(Observed::Snapshot(Some(view))) = answer else {
+                return Err(bad(format!("{server}: {path} is gone")));
+            };
+            let requested = wanted.clone();
+            let chosen = SelectedSnapshot {
+                requested,
+                view: *view,
+                path,
+                local: None,
+                bundled_token: None,
+                _scratch: None,
+            };
+            sound(job, chosen).map(|chosen| (chosen, server))
+        }
+    }
+}
+
+fn scratch_directory() -> Result<TempDir, Failure> {
+    tempfile::tempdir().map_err(|error| bad(format!("{}: {error}", std::env::temp_dir().display())))
+}
+
+/// Reads a snapshot or a bundle on this machine.
+fn local_file(
+    job: &RestoreJob<'_>,
+    wanted: &str,
+    key: &KeySource,
+) -> Result<SelectedSnapshot, Failure> {
+    let file = std::fs::canonicalize(wanted).unwrap_or_else(|_| wanted.into());
+    let scratch = scratch_directory()?;
+    let opened = key.open(job.context, &file, scratch.path());
+    let (path, manifest) =
+        opened.map_err(|failure| failure.hint("nothing was stopped or changed"))?;
+    let mut chosen = read_here(job, wanted, path, scratch)?;
+    match manifest {
+        Some(manifest) => {
+            let name = manifest.snapshot.name;
+            check_file_name(&name)
+                .map_err(|why| bad(format!("{wanted}: the name `{name}` {why}")))?;
+            chosen.view.name = name;
+            chosen.view.created_unix_s = manifest.snapshot.created_unix_s;
+            chosen.bundled_token = manifest.token.map(|token| token.0);
+        }
+        None if key.is_given() => {
+            job.context.warning(&format!(
+                "warning: {wanted} is not encrypted, so no passphrase or identity is needed"
+            ));
+        }
+        None => {}
+    }
+    Ok(chosen)
+}
+
+/// The bucket and the name in `BUCKET/FOLDER/NAME`. Endpoint and keys are the inventory's.
+fn named_bucket<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
+    let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+    let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
+    if bucket.is_empty() || name.is_empty() {
+        return Err(bad("it is s3://BUCKET/FOLDER/NAME"));
+    }
+    let Some(known) = &job.snapshots.s3 else {
+        return Err(bad("endpoint and keys of S3 are not known")
+            .hint("the inventory's `snapshot.s3` has them, see docs/operations/snapshot.md"));
+    };
+    let config = S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..known.clone() };
+    Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad(chain(&error)))
+}
+
+/// Brings a snapshot of S3 here, for as long as the restore lasts.
+async fn fetched(
+    job: &RestoreJob<'_>,
+    wanted: &str,
+    bucket: &Bucket,
+    name: &str,
+) -> Result<SelectedSnapshot, Failure> {
+    let scratch = scratch_directory()?;
+    check_file_name(name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
+    let here = scratch.path().join(name);
+    bucket.download(name, &here).await.map_err(|error| bad(chain(&error)))?;
+    read_here(job, wanted, here, scratch)
+}
+
+/// Reads a file of this machine to its end.
+fn read_here(
+    job: &RestoreJob<'_>,
+    wanted: &str,
+    file: PathBuf,
+    scratch: TempDir,
+) -> Result<SelectedSnapshot, Failure> {
+    let view = inspect(&file).map_err(|error| bad(format!("{wanted}: {error}")))?;
+    let requested = wanted.to_owned();
+    let path = String::new();
+    sound(
+        job,
+        SelectedSnapshot {
+            requested,
+            view,
+            path,
+            local: Some(file),
+            bundled_token: None,
+            _scratch: Some(scratch),
+        },
+    )
+}
+
+/// Refuses what is damaged or of something else.
+fn sound(job: &RestoreJob<'_>, chosen: SelectedSnapshot) -> Result<SelectedSnapshot, Failure> {
+    let name = &chosen.view.name;
+    if let Some(problem) = &chosen.view.problem {
+        return Err(bad(format!("snapshot {name} cannot be used: {problem}")));
+    }
+    job.distribution.check_snapshot_format(&chosen.view).map_err(bad)?;
+    Ok(chosen)
+}
+
+/// Where a snapshot is.
+enum SnapshotLocation {
+    /// On this server, at this path.
+    On(String, String),
+    /// In S3, under this name.
+    InS3(String),
+}
+
+/// The newest one that is meant; on a server rather than in S3.
+async fn find(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    bucket: Option<&Bucket>,
+    wanted: &str,
+    to: Option<&str>,
+) -> Result<SnapshotLocation, Failure> {
+    let is_meant = |view: &SnapshotView| match wanted {
+        "latest" => view.problem.is_none() && !is_safety(&view.name),
+        name => view.name == name,
+    };
+    let mut found: Vec<((u64, bool), SnapshotLocation)> = Vec::new();
+    for server in &mut servers.reached {
+        if job.is_left_out(&server.name) || to.is_some_and(|to| to != server.name) {
+            continue;
+        }
+        let dir = job.snapshot_dir(server);
+        let metadata = server.notes();
+        let answer = server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
+        let Some(Observed::Snapshots(views)) = answer else { continue };
+        for view in views.iter().filter(|view| is_meant(view)) {
+            let place = SnapshotLocation::On(server.name.clone(), format!("{dir}/{}", view.name));
+            found.push(((view.created_unix_s, true), place));
+        }
+    }
+    let mut unknown = String::new();
+    match bucket.map(Bucket::list) {
+        None => {}
+        Some(list) => match list.await {
+            Ok(views) => found.extend(
+                views
+                    .into_iter()
+                    .filter(is_meant)
+                    .map(|view| ((view.created_unix_s, false), SnapshotLocation::InS3(view.name))),
+            ),
+            // Servers and files are enough, if they have it.
+            Err(error) => {
+                unknown = format!(" (S3 does not answer: {})", chain(&error));
+                job.context.warning(&format!("warning: S3 does not answer: {}", chain(&error)));
+            }
+        },
+    }
+    let newest = found.into_iter().max_by_key(|(when, _)| *when);
+    newest.map(|(_, found)| found).ok_or_else(|| {
+        let places = if bucket.is_some() {
+            "neither a file here nor on any server nor in S3"
+        } else {
+            "neither a file here nor on any server"
+        };
+        bad(format!("there is no snapshot {wanted}: {places}{unknown}"))
+    })
+}

@@ -1,0 +1,195 @@
+//! Which token a restored cluster has.
+//!
+//! A snapshot only works with the token that its cluster had, so a restore across a token rotation returns the cluster
+//! to the earlier token, and its rollback to the later one. No token is ever deleted from this machine.
+
+use std::path::Path;
+
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
+use k3sup_rs_cluster::fence::{Fence, Operation};
+use k3sup_rs_cluster::k3s::token::short_hash;
+use k3sup_rs_cluster::restore::Intent;
+use k3sup_rs_cluster::snapshots::SnapshotView;
+use crate::cluster_state;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_node::node::secrets;
+use k3sup_rs_core::pki::token::generate_password;
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::secret::Secret;
+
+/// The prefix of the files, next to the cluster's token, that hold its other tokens.
+const ARCHIVE_PREFIX: &str = "token.old-";
+
+fn parse(text: &Secret) -> Result<Token, Failure> {
+    Token::parse(text.expose())
+        .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))
+}
+
+fn known(inventory: &Inventory) -> Result<Option<Token>, Failure> {
+    cluster_state::known_token(inventory)?.as_ref().map(parse).transpose()
+}
+
+fn read(path: &Path) -> Option<Token> {
+    Token::parse(&files::read_private(path).ok()??).ok()
+}
+
+/// Returns the known token, all tokens on this machine, and those on the servers.
+async fn candidates(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    stamp: &str,
+) -> Result<Vec<Token>, Failure> {
+    let cluster = &job.inventory.cluster_name;
+    let mut tokens = Vec::from_iter(known(&job.inventory)?);
+    tokens.extend(read(&cluster_state::token_file(cluster)?));
+    let entries =
+        std::fs::read_dir(cluster_state::directory(cluster)?).into_iter().flatten().flatten();
+    let archived =
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ARCHIVE_PREFIX));
+    tokens.extend(archived.filter_map(|entry| read(&entry.path())));
+    let saved = job.distribution.credentials_backup(stamp).map(|backup| format!("{backup}/token"));
+    for server in &mut servers.reached {
+        for below in std::iter::once("server/token").chain(saved.as_deref()) {
+            tokens.extend(server.token_in(server.data(below)).await?);
+        }
+    }
+    Ok(tokens)
+}
+
+/// Whether `token` is the one of the snapshot's cluster; `None` if the snapshot does not tell.
+fn fits(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
+    if let Some(hash) = &view.token_hash {
+        return Some(secrets::matches(hash, &token.password));
+    }
+    // K3s accepts any token for bootstrap data that was encrypted with the empty one (`pkg/cluster/storage.go`).
+    let keys = job.distribution.bootstrap_keys(view);
+    let named = |password: &Secret| keys.contains(&short_hash(password));
+    (!keys.is_empty()).then(|| named(&token.password) || named(&Secret::default()))
+}
+
+/// Finds the token of a snapshot. `bundled` is the one that came with it. `None` if any token will do and none is known.
+pub(super) async fn of_snapshot(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    view: &SnapshotView,
+    bundled: Option<&Secret>,
+) -> Result<Option<Token>, Failure> {
+    let works = |token: &Token| fits(job, view, token) != Some(false);
+    let mut tokens = Vec::from_iter(known(&job.inventory)?);
+    tokens.extend(bundled.map(parse).transpose()?);
+    // A token in the inventory is never passed over for one that the user did not name.
+    if job.inventory.token.is_none() {
+        tokens.extend(candidates(job, servers, "").await?);
+    }
+    let is_locked = view.token_hash.is_some() || !job.distribution.bootstrap_keys(view).is_empty();
+    let message = match tokens.iter().find(|token| works(token)) {
+        Some(token) => return Ok(Some(token.clone())),
+        None if !is_locked => return Ok(None),
+        None if tokens.is_empty() => {
+            "the token of the snapshot's cluster is needed, and none is known here"
+        }
+        None => "the token is not the one that the cluster had when the snapshot was taken",
+    };
+    Err(Failure::new(ExitCode::BadInput, message)
+        .hint("a snapshot from before a token rotation needs the token of that time: give it as `-e token=…` or `-e @FILE`")
+        .hint("nothing was stopped or changed"))
+}
+
+/// Returns the token that the servers have now, or else the known one.
+pub(super) async fn current(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    first: &str,
+) -> Result<Option<Token>, Failure> {
+    let mut found = None;
+    for server in &mut servers.reached {
+        let token = server.token_in(server.data("server/token")).await?;
+        found = if server.name == first { token.or(found) } else { found.or(token) };
+    }
+    let known = known(&job.inventory)?;
+    Ok(job.distribution.current_token(found, known, job.inventory.token.is_some()))
+}
+
+/// Finds the token that the cluster has after `intent`, which `fence` recorded when the restore started.
+pub(super) async fn of_fence(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    intent: &Intent,
+    fence: &Fence,
+) -> Result<Option<Token>, Failure> {
+    let hash = if intent.operation == Operation::Rollback {
+        &fence.past_token_hash
+    } else {
+        &fence.token_hash
+    };
+    let Some(hash) = hash else { return known(&job.inventory) };
+    let tokens = candidates(job, servers, fence.stamp()).await?;
+    let found = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
+    found.map(Some).ok_or_else(|| {
+        let message = format!(
+            "the token that {} needs is not known here (its SHA-256 starts with {hash})",
+            intent.id
+        );
+        Failure::new(ExitCode::BadInput, message).hint(
+            "run this on the machine that started the restore, or give the token as `-e @FILE`",
+        )
+    })
+}
+
+/// Generates a token for a snapshot that works with any, such as one of a stand-alone etcd.
+pub(super) fn generate() -> Result<Token, Failure> {
+    parse(&generate_password().map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?)
+}
+
+/// Stores `token` next to the cluster's token, where a resumed restore or a rollback finds it.
+pub(super) fn archive(inventory: &Inventory, token: &Token) -> Result<(), Failure> {
+    let cluster = &inventory.cluster_name;
+    if read(&cluster_state::token_file(cluster)?)
+        .is_some_and(|kept| kept.password == token.password)
+    {
+        return Ok(());
+    }
+    let name = format!("{ARCHIVE_PREFIX}{}", short_hash(&token.password));
+    write(&cluster_state::private_directory(cluster)?.join(name), &token.password)
+}
+
+/// Makes `token` the one that later commands use. It is stored without a CA hash, since the CA may have changed.
+/// Returns a warning if the inventory names a token that no longer works.
+pub(super) fn make_current(
+    inventory: &Inventory,
+    token: &Token,
+    ca_hash: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let works = |other: &Token| {
+        let is_other_ca =
+            other.ca_hash.as_deref().zip(ca_hash).is_some_and(|(named, real)| named != real);
+        other.password == token.password && !is_other_ca
+    };
+    let cluster = &inventory.cluster_name;
+    let path = cluster_state::token_file(cluster)?;
+    let kept = read(&path);
+    let named = inventory.token.as_ref().map(parse).transpose()?;
+    if !kept.as_ref().or(named.as_ref()).is_some_and(works) {
+        let directory = cluster_state::private_directory(cluster)?;
+        if let Some(kept) = kept.filter(|kept| kept.password != token.password) {
+            write(
+                &directory.join(format!("{ARCHIVE_PREFIX}{}", short_hash(&kept.password))),
+                &kept.password,
+            )?;
+        }
+        write(&path, &token.password)?;
+    }
+    Ok(named.filter(|named| !works(named)).map(|_| {
+        format!(
+            "`token` in the inventory is no longer the cluster's: replace it with the one in {}",
+            path.display()
+        )
+    }))
+}
+
+fn write(path: &Path, password: &Secret) -> Result<(), Failure> {
+    files::write_private(path, password.expose().as_bytes())
+        .map_err(|error| cluster_state::io_failure(path, &error))
+}

@@ -1,0 +1,118 @@
+//! Shows and changes the encryption of a K3s cluster's Secrets at rest.
+
+use serde::{Deserialize, Serialize};
+
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use crate::playbook_run::{PlaybookRun, Purpose};
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_k3s::duties;
+use k3sup_rs_k3s::k3s_supervisor;
+use crate::server::{self, ActiveServer};
+use k3sup_rs_ansible::template::Engine;
+use crate::{Context, distribution, preflight};
+
+/// How long a server may take to say how it keeps Secrets, in milliseconds.
+const ASK_TIMEOUT_MS: u64 = 60_000;
+
+/// The state that K3s reports (`EncryptionState` in its `pkg/server/handlers/secrets-encrypt.go`).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct EncryptionState {
+    /// Whether encryption is on; `None` if no server has keys.
+    pub enable: Option<bool>,
+    /// The stage of the last key rotation.
+    pub stage: String,
+    /// The name of the key that encrypts new Secrets.
+    #[serde(rename = "activekey")]
+    pub active_key: String,
+    /// Whether all servers have the same keys.
+    #[serde(rename = "hashmatch")]
+    pub same_keys: bool,
+    /// A description of the difference, if they do not.
+    #[serde(rename = "hasherror")]
+    pub difference: String,
+}
+
+/// Turns encryption on, restarting one server at a time.
+pub async fn enable(context: &Context) -> Result<(), Failure> {
+    let question = "Encrypt the Secrets of the cluster and restart its servers, one after another?";
+    change(context, question, "secrets-encrypt-enable.yml").await
+}
+
+/// Encrypts all Secrets with a new key, restarting one server at a time.
+pub async fn rotate_keys(context: &Context) -> Result<(), Failure> {
+    let question =
+        "Make a new key for the cluster's Secrets and restart its servers, one after another?";
+    change(context, question, "secrets-encrypt-rotate-keys.yml").await
+}
+
+/// Returns the encryption state, as the first API server that answers reports it.
+pub async fn status(context: &Context) -> Result<EncryptionState, Failure> {
+    let (inventory, reach) = preflight::open(context, k3sup_rs_runner::Purpose::Doctor)?;
+    require_kubernetes(&inventory)?;
+    let api_servers = without_etcd_only_servers(&inventory);
+    state(server::find_active(&api_servers, &reach).await?).await
+}
+
+async fn change(context: &Context, question: &str, playbook: &str) -> Result<(), Failure> {
+    require_kubernetes(&context.inventory()?)?;
+    if context.options.limit.is_some() {
+        let message = "all servers must have the same keys: none can be left out";
+        return Err(Failure::new(ExitCode::BadInput, message).hint("leave out --limit"));
+    }
+    if !context.options.check {
+        context.confirm(question)?;
+    }
+    PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await.map(drop)
+}
+
+fn require_kubernetes(inventory: &Inventory) -> Result<(), Failure> {
+    if distribution::describe(inventory.distribution).has_kubernetes {
+        return Ok(());
+    }
+    let message = "secrets-encrypt is for `distribution: k3s`: Kubernetes has Secrets, this program's own store has none";
+    Err(Failure::new(ExitCode::BadInput, message))
+}
+
+/// Returns the inventory without the servers that run no API server: K3s does not answer on those.
+fn without_etcd_only_servers(inventory: &Inventory) -> Inventory {
+    let engine = Engine::new();
+    let etcd_only = inventory.servers().filter(|server| !duties(&engine, &server.vars).api);
+    etcd_only.fold(inventory.clone(), |rest, server| rest.without(&server.name))
+}
+
+/// How the cluster keeps its Secrets, by a server that answers.
+async fn state(server: ActiveServer<'_>) -> Result<EncryptionState, Failure> {
+    let ActiveServer { host, layout, supervisor, mut session, .. } = server;
+    let failed = |why: String| {
+        let message = format!("{} does not say how Secrets are kept: {why}", host.name);
+        // K3s answers with an error ID and logs the cause.
+        let hint = if why.contains("error ID") {
+            "the server's log has the cause; if `k3sup-rs secrets-encrypt enable` was interrupted, run it again"
+        } else {
+            "`k3s secrets-encrypt` is in K3s 1.21.8 and later"
+        };
+        Failure::new(ExitCode::HostFailed, message).hint(hint)
+    };
+    let facts = server::facts(session.as_mut()).await.map_err(failed)?;
+    let supervisor = k3s_supervisor(&Engine::new(), &host.vars, &facts).unwrap_or(supervisor);
+    let (data_dir, asked) =
+        (format!("--data-dir={}", layout.data_dir), format!("--server=https://{supervisor}"));
+    let binary = layout.binary.as_str();
+    let argv = [binary, "secrets-encrypt", "status", "--output=json", &data_dir, &asked];
+    let argv = argv.map(str::to_owned).to_vec();
+    let ask = CommandSpec { argv, timeout_ms: ASK_TIMEOUT_MS, ..CommandSpec::default() };
+    let answers = session.read(vec![Read::Command(ask)]).await;
+    let answer = answers.map_err(|error| failed(error.to_string()))?.pop();
+    match answer {
+        Some(Ok(Observed::Output(output))) if output.status == 0 => {
+            serde_json::from_slice(&output.stdout).map_err(|error| failed(error.to_string()))
+        }
+        Some(Ok(Observed::Output(output))) => {
+            Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+        }
+        Some(Err(error)) => Err(failed(error.to_string())),
+        _ => Err(failed("the executor answers something else".to_owned())),
+    }
+}

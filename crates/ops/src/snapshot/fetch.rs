@@ -1,0 +1,218 @@
+//! Downloads a snapshot to the control node, usually as an encrypted bundle.
+
+use std::fs::File;
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use super::KeySource;
+use super::settings;
+use super::stores::{S3, SnapshotServer, SnapshotStores, StoredSnapshot};
+use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety};
+use crate::cluster_state;
+use crate::context::Context;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_ansible::inventory::{Connection, Inventory};
+use k3sup_rs_node::node::snapshots::bundle;
+use k3sup_rs_node::node::snapshots::bundle::{Key, Manifest};
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::wire::Sent;
+use crate::operation::ActiveOperation;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_cluster::protocol::{Observed, Read};
+
+/// A file comes in parts of so many bytes.
+const PART_BYTES: u32 = 8 * 1024 * 1024;
+
+/// A request to download a snapshot to the control node.
+#[derive(Clone, Debug)]
+pub struct FetchRequest {
+    /// The name of the snapshot, or `latest`.
+    pub name: String,
+    /// The file to create.
+    pub file: PathBuf,
+    /// Downloads only from this server, or from [`S3`].
+    pub from: Option<String>,
+    /// The key of a bundle that holds the snapshot and the cluster's token. Without one, the file is
+    /// the unencrypted snapshot alone.
+    pub key: Option<KeySource>,
+}
+
+/// Downloads and verifies a snapshot. Returns it with the place that it came from.
+pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSnapshot, Failure> {
+    if request.file.symlink_metadata().is_ok() {
+        let message = format!("{} exists already: choose another name", request.file.display());
+        return Err(Failure::new(ExitCode::BadInput, message));
+    }
+    let inventory = context.inventory()?;
+    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    // A person is asked before anything takes its time.
+    let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
+    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let found = stores.list().await;
+    let chosen = choose(&found, &request.name, request.from.as_deref(), &stores.problems)?;
+    // Nothing is changed on any host: nobody has to wait for anybody.
+    let mut work = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
+    let fetched = keep(request, &inventory, &mut stores, &chosen, key).await;
+    let noted = fetched
+        .as_ref()
+        .map(|view| Some(format!("revision {}, now {}", view.revision, request.file.display())));
+    let step = format!("fetch {}", chosen.view.name);
+    work.note(&chosen.place, &step, noted.map_err(|failure| failure.message.clone()));
+    Ok(StoredSnapshot { view: work.end(fetched)?, place: chosen.place })
+}
+
+/// Brings it here and puts it where it was wanted.
+async fn keep(
+    request: &FetchRequest,
+    inventory: &Inventory,
+    stores: &mut SnapshotStores,
+    chosen: &StoredSnapshot,
+    key: Option<Key>,
+) -> Result<SnapshotView, Failure> {
+    let directory = k3sup_rs_core::fs::parent(&request.file).to_owned();
+    let scratch = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&directory);
+    let scratch = scratch.map_err(|error| cluster_state::io_failure(&directory, &error))?;
+    // A host or a bucket listed the name: it must not be a path.
+    let name = &chosen.view.name;
+    k3sup_rs_cluster::snapshots::check_file_name(name).map_err(|why| {
+        Failure::new(ExitCode::Error, format!("cannot fetch the snapshot: its name `{name}` {why}"))
+    })?;
+    let here = scratch.path().join(name);
+    bring(stores, chosen, &here).await?;
+    let view = judged(&here, chosen)?;
+    match key {
+        None => {
+            std::fs::rename(&here, &request.file)
+                .map_err(|error| cluster_state::io_failure(&request.file, &error))?;
+        }
+        Some(key) => {
+            let manifest = manifest(inventory, stores, view.clone()).await?;
+            let mut content =
+                File::open(&here).map_err(|error| cluster_state::io_failure(&here, &error))?;
+            bundle::seal(&request.file, &manifest, &mut content, &key).map_err(|error| {
+                Failure::new(ExitCode::Error, format!("{}: {error}", request.file.display()))
+            })?;
+        }
+    }
+    Ok(view)
+}
+
+/// The one of this name, or the newest that nothing is known against; on a server rather than in S3.
+fn choose(
+    found: &[StoredSnapshot],
+    name: &str,
+    from: Option<&str>,
+    problems: &[String],
+) -> Result<StoredSnapshot, Failure> {
+    let there = found.iter().filter(|found| from.is_none_or(|place| found.place == place));
+    let usable = there.filter(|found| match name {
+        "latest" => found.view.problem.is_none() && !is_safety(&found.view.name),
+        name => found.view.name == name,
+    });
+    let chosen = usable.max_by_key(|found| {
+        let verified = found.view.verified_unix_s.is_some();
+        (found.view.problem.is_none(), found.view.created_unix_s, verified, found.place != S3)
+    });
+    chosen.cloned().ok_or_else(|| {
+        let mut message = match from {
+            Some(place) => format!("{place} has no snapshot {name}"),
+            None => format!("there is no snapshot {name}"),
+        };
+        for problem in problems {
+            message.push('\n');
+            message.push_str(problem);
+        }
+        Failure::new(ExitCode::Error, message).hint("what there is: `k3sup-rs snapshot ls`")
+    })
+}
+
+/// Copies the chosen one into the new file `here`.
+async fn bring(
+    stores: &mut SnapshotStores,
+    chosen: &StoredSnapshot,
+    here: &Path,
+) -> Result<(), Failure> {
+    let failed = |why: String| {
+        let message = format!("cannot fetch {} from {}: {why}", chosen.view.name, chosen.place);
+        Failure::new(ExitCode::HostFailed, message)
+    };
+    if chosen.place == S3 {
+        let bucket = stores.bucket.as_ref().ok_or_else(|| failed("no S3".to_owned()))?;
+        let fetched = bucket.download(&chosen.view.name, here).await;
+        return fetched.map_err(|error| failed(chain(&error)));
+    }
+    let server = stores.server(&chosen.place).ok_or_else(|| failed("it is gone".to_owned()))?;
+    copy(server, &chosen.view, here).await.map_err(failed)
+}
+
+async fn copy(server: &mut SnapshotServer, view: &SnapshotView, here: &Path) -> Result<(), String> {
+    let mut file =
+        k3sup_rs_core::fs::create_private_file(here).map_err(|error| error.to_string())?;
+    let path = server.path(&view.name);
+    let mut offset = 0;
+    while offset < view.bytes {
+        let read = Read::FilePart { path: path.clone(), offset, bytes_max: PART_BYTES };
+        let part = match server.look(read).await? {
+            Observed::File(Some(part)) if !part.is_empty() => part,
+            Observed::File(_) => return Err("it went away, or became shorter".to_owned()),
+            _ => return Err("the executor answers something else".to_owned()),
+        };
+        offset += part.len() as u64;
+        file.write_all(&part).map_err(|error| error.to_string())?;
+    }
+    file.seek(SeekFrom::Start(0)).and_then(|_| file.sync_all()).map_err(|error| error.to_string())
+}
+
+/// What is here now, read to its end.
+fn judged(here: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure> {
+    let mut view = inspect(here).map_err(|error| cluster_state::io_failure(here, &error))?;
+    if let Some(problem) = &view.problem {
+        let message = format!("{} of {}: {problem}", chosen.view.name, chosen.place);
+        return Err(Failure::new(ExitCode::Refused, message)
+            .hint("choose another one: `k3sup-rs snapshot verify` says which are right"));
+    }
+    if chosen.view.sha256.is_some() && view.sha256 != chosen.view.sha256 {
+        let message = format!("{} is not what was saved: its hash differs", chosen.view.name);
+        return Err(Failure::new(ExitCode::Refused, message));
+    }
+    view.node.clone_from(&chosen.view.node);
+    view.location.clone_from(&chosen.view.location);
+    Ok(view)
+}
+
+/// What goes with it.
+async fn manifest(
+    inventory: &Inventory,
+    stores: &mut SnapshotStores,
+    view: SnapshotView,
+) -> Result<Manifest, Failure> {
+    let mut manifest = Manifest::new(&inventory.cluster_name, inventory.distribution, view);
+    for host in inventory.servers() {
+        let address = match host.connection() {
+            Connection::Ssh(ssh) => ssh.address.clone(),
+            Connection::Lab { address } => address.to_string(),
+            Connection::Container(container) => container.name.clone(),
+            Connection::Local => "127.0.0.1".to_owned(),
+        };
+        manifest.servers.insert(host.name.clone(), address);
+    }
+    for server in &mut stores.servers {
+        let read = server.place.cluster_read();
+        if let Ok(Observed::Cluster(Some(view))) = server.look(read).await {
+            manifest.ca_hash = Some(view.ca_hash).filter(|hash| !hash.is_empty());
+            let nodes = view.nodes.into_iter();
+            manifest.versions = nodes.map(|node| (node.name, node.version)).collect();
+            break;
+        }
+    }
+    let Some(secret) = cluster_state::known_token(inventory)? else {
+        let message = "the cluster's token is not known here: a bundle without it is of no use";
+        return Err(Failure::new(ExitCode::Error, message)
+            .hint("put it into the inventory (`token`), or fetch with --plain"));
+    };
+    let token = Token::parse(secret.expose())
+        .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
+    let token = crate::token::full(token, &inventory.cluster_name)?;
+    manifest.token = Some(Sent(token.text()));
+    Ok(manifest)
+}

@@ -1,0 +1,197 @@
+//! Uploads a snapshot or the contents of a bundle to a server.
+
+use std::path::{Path, PathBuf};
+
+use super::settings;
+use super::stores::{SnapshotServer, SnapshotStores, directory_of, put};
+use super::{KeySource, SnapshotEvent};
+use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
+use crate::context::Context;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_node::node::snapshots::bundle::Manifest;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+use crate::operation::ActiveOperation;
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_core::secret::Secret;
+use crate::{cluster_state, distribution, units};
+
+/// A request to upload a snapshot or a bundle to a server.
+#[derive(Clone, Debug)]
+pub struct PushRequest {
+    /// The snapshot or bundle.
+    pub file: PathBuf,
+    /// The server. By default, the first one that is reachable.
+    pub to: Option<String>,
+    /// The snapshot's name on the server. By default, its name in the bundle, or the file's name.
+    pub name: Option<String>,
+    /// The key that decrypts a bundle.
+    pub key: KeySource,
+}
+
+/// The result of [`push`].
+#[derive(Clone, Debug)]
+pub struct PushOutcome {
+    /// The name of the server.
+    pub server: String,
+    /// The snapshot's name on the server.
+    pub name: String,
+    /// The metadata of the local file.
+    pub snapshot: SnapshotView,
+    /// False in check mode, and if the server already had the snapshot.
+    pub uploaded: bool,
+}
+
+impl PushOutcome {
+    /// Returns the snapshot's name, revision and size as text.
+    pub fn describe(&self) -> String {
+        format!(
+            "{}, revision {}, {}",
+            self.name,
+            self.snapshot.revision,
+            units::bytes(self.snapshot.bytes)
+        )
+    }
+}
+
+/// Uploads a snapshot and verifies it before and after. Stores a bundle's token if the cluster's
+/// token is not known yet.
+pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcome, Failure> {
+    let inventory = context.inventory()?;
+    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let scratch = tempfile::tempdir();
+    let scratch =
+        scratch.map_err(|error| cluster_state::io_failure(&std::env::temp_dir(), &error))?;
+    let (path, manifest) = request.key.open(context, &request.file, scratch.path())?;
+    let view = inspect(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
+    fits(&view, &inventory)?;
+    let usual = manifest.as_ref().map_or(&view.name, |manifest| &manifest.snapshot.name);
+    let name = request.name.as_ref().unwrap_or(usual).clone();
+    let named = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
+    if !named {
+        let message = format!("`{name}` is not the name of a snapshot: NAME-NODE-SECONDS[.zip]");
+        return Err(Failure::new(ExitCode::BadInput, message).hint("give it one with --as"));
+    }
+    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let there = match &request.to {
+        Some(to) => stores.servers.iter().find(|server| server.name == *to),
+        None => stores.servers.first(),
+    };
+    let to = there.map(|server| server.name.clone()).ok_or_else(|| {
+        let wanted = request.to.as_deref().unwrap_or("any server");
+        let message = format!("cannot reach {wanted}\n{}", stores.problems.join("\n"));
+        Failure::new(ExitCode::Unreachable, message.trim_end())
+    })?;
+    let mut outcome = PushOutcome { server: to, name, snapshot: view, uploaded: false };
+    if context.options.check {
+        return Ok(outcome);
+    }
+    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
+        let to = &outcome.server;
+        let server = stores.server(to).ok_or_else(|| failed(format!("{to} is gone")))?;
+        let sent = send(server, &path, &outcome.snapshot, &outcome.name).await;
+        let noted = sent.as_ref().map(|_| Some(outcome.describe()));
+        work.note(to, "push", noted.map_err(|failure| failure.message.clone()));
+        outcome.uploaded = sent?;
+        context.observer().snapshot_event(&SnapshotEvent::Pushed(&outcome))?;
+        manifest.map_or(Ok(()), |manifest| keep_token(context, &inventory, &manifest))
+    };
+    stores.with_lock(context, &inventory, "snapshot push", act).await?;
+    Ok(outcome)
+}
+
+fn failed(why: String) -> Failure {
+    Failure::new(ExitCode::HostFailed, why)
+}
+
+/// Brings it to the server and reads it there; false when it was there already.
+async fn send(
+    server: &mut SnapshotServer,
+    path: &Path,
+    view: &SnapshotView,
+    name: &str,
+) -> Result<bool, Failure> {
+    if let Some(known) = server.verify(name).await.map_err(failed)? {
+        if known.sha256 == view.sha256 {
+            return Ok(false);
+        }
+        let message = format!("{} has another snapshot of the name {name}", server.name);
+        return Err(Failure::new(ExitCode::Refused, message)
+            .hint("give it another name with --as, or remove that one first"));
+    }
+    let changes = changes(server, path, view, name)?;
+    let answers = server.session.change(changes).await;
+    let answers = answers.map_err(|error| failed(error.to_string()))?;
+    for answer in answers {
+        answer.map_err(|error| failed(format!("{}: {error}", server.name)))?;
+    }
+    let found = server.verify(name).await.map_err(failed)?.unwrap_or_default();
+    if found.problem.is_some() || found.sha256 != view.sha256 {
+        return Err(failed(format!("{name} on {} is not what was sent", server.name)));
+    }
+    Ok(true)
+}
+
+/// Whether it may be brought to a server of this inventory.
+fn fits(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
+    if let Some(problem) = &view.problem {
+        return Err(Failure::new(ExitCode::Refused, problem.clone()));
+    }
+    if view.unhashed {
+        let why = "it has no hash at its end: use one that `etcd-snapshot save` made";
+        return Err(Failure::new(ExitCode::Refused, why));
+    }
+    let descriptor = distribution::describe(inventory.distribution);
+    if view.format == descriptor.snapshot_format {
+        return Ok(());
+    }
+    let other = match view.format {
+        SnapshotFormat::Embedded => "k3sup-rs",
+        SnapshotFormat::Etcd => "etcd or K3s",
+    };
+    let own = descriptor.name;
+    let message = format!("it is a snapshot of {other}, and the inventory's cluster is {own}'s");
+    Err(Failure::new(ExitCode::Refused, message))
+}
+
+fn changes(
+    server: &SnapshotServer,
+    path: &Path,
+    view: &SnapshotView,
+    name: &str,
+) -> Result<Vec<Change>, Failure> {
+    let to = server.path(name);
+    let location = format!("file://{to}");
+    let noted = SnapshotView { name: name.to_owned(), location, ..view.clone() };
+    let local = FileContent::Local {
+        path: path.to_string_lossy().into_owned(),
+        sha256: view.sha256.clone().unwrap_or_default(),
+        size: view.bytes,
+    };
+    let noting = server.noting(&noted).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    Ok([vec![directory_of(&to), put(&to, local)], noting].concat())
+}
+
+/// Keeps the bundle's token when none is known here. Another one stays, and that is said.
+fn keep_token(
+    context: &Context,
+    inventory: &Inventory,
+    manifest: &Manifest,
+) -> Result<(), Failure> {
+    let Some(token) = &manifest.token else { return Ok(()) };
+    let Some(known) = cluster_state::known_token(inventory)? else {
+        let path = cluster_state::token_file(&inventory.cluster_name)?;
+        cluster_state::private_directory(&inventory.cluster_name)?;
+        files::write_private(&path, token.0.expose().as_bytes())
+            .map_err(|error| cluster_state::io_failure(&path, &error))?;
+        return context.progress(&format!("the bundle's token is now in {}", path.display()));
+    };
+    let password = |secret: &Secret| Token::parse(secret.expose()).map(|token| token.password).ok();
+    if password(&known) != password(&token.0) {
+        context.warning(
+            "warning: the bundle's token is not the one known here: a restore wants the bundle's",
+        );
+    }
+    Ok(())
+}

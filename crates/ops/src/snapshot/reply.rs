@@ -1,0 +1,42 @@
+//! Parses a server's reply to the request to save a snapshot.
+
+use k3sup_rs_cluster::snapshots::SnapshotName;
+use k3sup_rs_cluster::protocol::Done;
+
+/// A snapshot that a server has saved.
+pub(crate) struct NewSnapshot {
+    /// The name of its file.
+    pub(crate) name: String,
+    /// Its path, if the server reported one.
+    pub(crate) path: Option<String>,
+    /// What went wrong although the file was saved.
+    pub(crate) warning: Option<String>,
+}
+
+impl NewSnapshot {
+    /// Parses the reply.
+    pub(crate) fn from_answer(answer: Option<Done>) -> Result<Self, String> {
+        match answer {
+            Some(Done::Snapshot(saved)) => {
+                let name = saved.path.rsplit('/').next().unwrap_or_default().to_owned();
+                let warning = saved.s3_error.map(|why| format!("{name} is not in S3: {why}"));
+                Ok(Self { name, path: Some(saved.path), warning })
+            }
+            Some(Done::Output(output)) => {
+                let stdout = String::from_utf8_lossy(&output.stdout);
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let name = stdout.lines().chain(stderr.lines()).find_map(saved_name);
+                let name = name.ok_or_else(|| format!("nothing was saved: {}", stderr.trim()))?;
+                let warning = (output.status != 0).then(|| stderr.trim().replace("error: ", ""));
+                Ok(Self { name: name.to_owned(), path: None, warning })
+            }
+            _ => Err("unexpected reply to the request for a snapshot".to_owned()),
+        }
+    }
+}
+
+/// Returns the name in `Snapshot NAME saved.`.
+fn saved_name(line: &str) -> Option<&str> {
+    let (name, _) = line.split_once("Snapshot ")?.1.split_once(" saved.")?;
+    SnapshotName::parse(name).map(|_| name)
+}

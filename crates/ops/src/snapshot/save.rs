@@ -1,0 +1,133 @@
+//! Saves and verifies snapshots on servers.
+
+use super::settings;
+use super::stores::{SnapshotServer, SnapshotStores};
+use super::{NewSnapshot, SnapshotEvent, SnapshotList, StoredSnapshot};
+use k3sup_rs_cluster::snapshots::{SnapshotView, check_base};
+use crate::context::Context;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use crate::operation::ActiveOperation;
+use crate::units;
+
+/// The servers on which a snapshot is saved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SaveTarget {
+    /// The first server that can save one.
+    #[default]
+    Any,
+    /// The server with this name.
+    Server(String),
+    /// Every server.
+    All,
+}
+
+/// A request to save a snapshot.
+#[derive(Clone, Debug)]
+pub struct SaveRequest {
+    /// The start of the snapshot's name. The server's name and the time follow.
+    pub name: String,
+    /// The servers that save one.
+    pub target: SaveTarget,
+}
+
+/// The result of [`save`].
+#[derive(Clone, Debug)]
+pub enum SaveOutcome {
+    /// Check mode: nothing was saved.
+    Planned {
+        /// The reachable servers that would be tried.
+        servers: Vec<String>,
+    },
+    /// The snapshots were saved and verified.
+    Saved(SnapshotList),
+}
+
+/// Saves a snapshot, and verifies it by reading it back.
+pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcome, Failure> {
+    check_base(&request.name).map_err(|why| {
+        Failure::new(ExitCode::BadInput, format!("the name `{}` {why}", request.name))
+    })?;
+    let inventory = context.inventory()?;
+    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    if let SaveTarget::Server(on) = &request.target {
+        if inventory.servers().all(|host| host.name != *on) {
+            let message = format!("{on} is not a server of the inventory");
+            return Err(Failure::new(ExitCode::BadInput, message));
+        }
+        stores.servers.retain(|server| server.name == *on);
+    }
+    if context.options.check {
+        let servers = stores.servers.into_iter().map(|server| server.name).collect();
+        return Ok(SaveOutcome::Planned { servers });
+    }
+    let wanted = if request.target == SaveTarget::All { inventory.servers().count() } else { 1 };
+    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
+        save_on_servers(context, request, stores, work, wanted).await
+    };
+    stores.with_lock(context, &inventory, "snapshot save", act).await.map(SaveOutcome::Saved)
+}
+
+/// Saves snapshots until there are `wanted` of them, and reports them even if there are fewer.
+async fn save_on_servers(
+    context: &Context,
+    request: &SaveRequest,
+    stores: &mut SnapshotStores,
+    work: &mut ActiveOperation,
+    wanted: usize,
+) -> Result<SnapshotList, Failure> {
+    let mut saved = Vec::new();
+    let mut problems = stores.problems.clone();
+    for server in &mut stores.servers {
+        let taken = take(server, &request.name).await;
+        let noted =
+            taken.as_ref().map(|(view, _)| Some(describe_saved(view))).map_err(Clone::clone);
+        work.note(&server.name, "save", noted);
+        match taken {
+            Ok((view, warning)) => {
+                problems.extend(warning.map(|text| format!("{}: {text}", server.name)));
+                saved.push(StoredSnapshot { place: server.name.clone(), view });
+            }
+            Err(problem) => problems.push(format!("{}: {problem}", server.name)),
+        }
+        if saved.len() == wanted {
+            break;
+        }
+    }
+    context
+        .observer()
+        .snapshot_event(&SnapshotEvent::Saved { snapshots: &saved, problems: &problems })?;
+    if saved.len() < wanted {
+        let message =
+            format!("snapshots taken: {} of {wanted}\n{}", saved.len(), problems.join("\n"));
+        return Err(Failure::new(ExitCode::HostFailed, message));
+    }
+    Ok(SnapshotList { snapshots: saved, problems })
+}
+
+/// Describes a snapshot that was just saved.
+pub fn describe_saved(view: &SnapshotView) -> String {
+    let (name, revision, bytes) = (&view.name, view.revision, units::bytes(view.bytes));
+    format!("{name} saved and verified: revision {revision}, {bytes}")
+}
+
+/// Takes one on a server, and reads it there; with what did not work beside it.
+async fn take(
+    server: &mut SnapshotServer,
+    base: &str,
+) -> Result<(SnapshotView, Option<String>), String> {
+    let answers =
+        server.session.change(server.distribution.save_snapshot_request(&server.place, base)).await;
+    let answer = answers.map_err(|error| error.to_string())?.pop();
+    let answer = answer.transpose().map_err(|error| error.to_string())?;
+    let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;
+    let view = server.verify_at(path.unwrap_or_else(|| server.path(&name))).await?;
+    let view = view.ok_or_else(|| format!("{name} is not there"))?;
+    if let Some(problem) = &view.problem {
+        return Err(format!("{name} was saved and is not right: {problem}"));
+    }
+    if !server.distribution.descriptor().writes_snapshot_metadata {
+        server.note(&view).await;
+    }
+    Ok((view, warning))
+}

@@ -1,0 +1,223 @@
+//! The inventory's `snapshot`: when snapshots are taken, how many stay, and S3.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use k3sup_rs_cluster::snapshots::check_base;
+use k3sup_rs_cluster::snapshots::schedule::{cron_job_takes, duration};
+use crate::distribution::{self, Descriptor};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::wire::Sent;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ansible::template::Engine;
+
+/// What a scheduled snapshot's name begins with when nothing else is said: K3s's.
+const NAME_DEFAULT: &str = "etcd-snapshot";
+
+/// The inventory's `snapshot` as this machine uses it.
+#[derive(Clone, Debug)]
+pub struct SnapshotSettings {
+    /// What the names of scheduled ones begin with.
+    pub name: String,
+    /// Directory on the servers, when it is not K3s's.
+    pub dir: Option<String>,
+    /// How many scheduled ones each server keeps.
+    pub retention: Option<usize>,
+    /// S3.
+    pub s3: Option<S3Config>,
+}
+
+/// As it is written.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Written {
+    disabled: bool,
+    schedule: Option<String>,
+    retention: Option<usize>,
+    name: Option<String>,
+    compress: bool,
+    s3: Option<WrittenS3>,
+    monitor: Json,
+}
+
+/// As it is written under `monitor`, for the manifest's template.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct WrittenMonitor {
+    image: Option<String>,
+    schedule: Option<String>,
+    max_age_minutes: Option<u32>,
+}
+
+/// As it is written under `s3`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct WrittenS3 {
+    endpoint: Option<String>,
+    endpoint_ca: Option<PathBuf>,
+    skip_ssl_verify: bool,
+    insecure: bool,
+    access_key: Option<String>,
+    secret_key: Secret,
+    session_token: Secret,
+    bucket: String,
+    bucket_lookup_type: Option<String>,
+    region: Option<String>,
+    folder: Option<String>,
+    retention: Option<usize>,
+    proxy: Option<String>,
+    timeout: Option<String>,
+    /// A Secret of the cluster in which K3s finds all of this.
+    config_secret: Option<String>,
+}
+
+impl WrittenS3 {
+    fn config(self, kept: Option<usize>) -> Result<S3Config, String> {
+        let default = S3Config::default();
+        let timeout = self.timeout.map(|text| duration(&text)).transpose()?;
+        let config = S3Config {
+            endpoint: self.endpoint.unwrap_or(default.endpoint),
+            endpoint_ca: self
+                .endpoint_ca
+                .map(|path| path.to_string_lossy().into_owned())
+                .unwrap_or_default(),
+            skip_ssl_verify: self.skip_ssl_verify,
+            insecure: self.insecure,
+            access_key: self.access_key.unwrap_or_default(),
+            secret_key: Sent(self.secret_key),
+            session_token: Sent(self.session_token),
+            bucket: self.bucket,
+            bucket_lookup_type: self.bucket_lookup_type.unwrap_or(default.bucket_lookup_type),
+            region: self.region.unwrap_or(default.region),
+            folder: self.folder.unwrap_or_default(),
+            retention: self.retention.or(kept).unwrap_or(default.retention),
+            proxy: self.proxy.unwrap_or_default(),
+            timeout: timeout.unwrap_or(default.timeout),
+        };
+        config.check().map(|()| config)
+    }
+}
+
+/// Reads `snapshot` of the first server; nothing said is the default.
+///
+/// # Errors
+/// What in it cannot be meant.
+pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
+    let Some(host) = inventory.servers().next() else {
+        return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
+    };
+    let engine = Engine::new();
+    let bad = |why: String| {
+        let mark = host.marks.get("snapshot").unwrap_or(&host.mark);
+        Failure::new(ExitCode::BadInput, mark.finding(format!("`snapshot`: {why}")).to_string())
+    };
+    let evaluated = |expression: &str| {
+        let template = json!(format!("{{{{ {expression} }}}}"));
+        engine.evaluate(&template, &host.vars).map(|evaluated| evaluated.value)
+    };
+    let value = match host.vars.get("snapshot") {
+        Some(_) => evaluated("snapshot").map_err(|error| bad(error.to_string()))?,
+        None => Json::Null,
+    };
+    let written: Written = match value {
+        Json::Null => Written::default(),
+        // The parser's own message names keys, never values of secrets.
+        value => serde_path_to_error::deserialize(value).map_err(|error| {
+            bad(format!("{}: {}", error.path(), without_values(&error.inner().to_string())))
+        })?,
+    };
+    let distribution = distribution::select(inventory.distribution);
+    if let Some(text) = &written.schedule {
+        distribution.check_schedule(text).map_err(bad)?;
+    }
+    // K3s's own settings pass through as they are.
+    if let Ok(Json::String(text)) =
+        evaluated("(config | default({}))['etcd-snapshot-schedule-cron']")
+    {
+        let mark = host.marks.get("config").unwrap_or(&host.mark);
+        distribution.check_schedule(&text).map_err(|why| {
+            let why = format!("`config`: etcd-snapshot-schedule-cron: {why}");
+            Failure::new(ExitCode::BadInput, mark.finding(why).to_string())
+        })?;
+    }
+    let is_external = host.vars.get("datastore_endpoint").is_some();
+    check_monitor(&written, distribution.descriptor(), is_external).map_err(bad)?;
+    if let Some(name) = written.s3.as_ref().and_then(|s3| s3.config_secret.as_deref()) {
+        check_secret(name, distribution.descriptor()).map_err(bad)?;
+    }
+    let name = written.name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
+    check_base(&name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
+    let configured = || match evaluated("(config | default({}))['etcd-snapshot-dir']") {
+        Ok(Json::String(dir)) if !dir.is_empty() => Some(dir),
+        _ => None,
+    };
+    let s3 = written.s3.map(|s3| s3.config(written.retention)).transpose();
+    let s3 = s3.map_err(|why| bad(format!("s3: {why}")))?;
+    if let Some(s3) = &s3 {
+        distribution.check_s3_endpoint(&s3.endpoint).map_err(|why| bad(format!("s3: {why}")))?;
+    }
+    Ok(SnapshotSettings { name, dir: configured(), retention: written.retention, s3 })
+}
+
+/// Whether the jobs that watch snapshots can be meant so.
+fn check_monitor(
+    written: &Written,
+    distribution: &Descriptor,
+    is_external: bool,
+) -> Result<(), String> {
+    let monitor: WrittenMonitor = match &written.monitor {
+        Json::Null | Json::Bool(false) => return Ok(()),
+        Json::Bool(true) => WrittenMonitor::default(),
+        mapping @ Json::Object(_) => serde_path_to_error::deserialize(mapping)
+            .map_err(|error| format!("monitor: {}: {}", error.path(), error.inner()))?,
+        _ => return Err("monitor: must be true, false or a mapping".to_owned()),
+    };
+    if !distribution.has_kubernetes {
+        return Err(
+            "monitor: is for `distribution: k3s`; this program's own servers say by themselves \
+                    when a snapshot is overdue (`status`, /metrics)"
+                .to_owned(),
+        );
+    }
+    if written.disabled || is_external {
+        let why = if written.disabled { "`disabled`" } else { "an external datastore" };
+        return Err(format!("monitor: with {why} there are no snapshots to watch"));
+    }
+    if monitor.image.is_some_and(|image| image.is_empty() || image.contains(char::is_whitespace)) {
+        return Err("monitor: `image` is no name of an image".to_owned());
+    }
+    if monitor.max_age_minutes == Some(0) {
+        return Err("monitor: `max_age_minutes` is 0: no snapshot is ever so young".to_owned());
+    }
+    monitor.schedule.map_or(Ok(()), |text| cron_job_takes(&text))
+}
+
+/// Whether K3s can find S3's settings in a Secret called `name`.
+fn check_secret(name: &str, distribution: &Descriptor) -> Result<(), String> {
+    if !distribution.has_kubernetes {
+        return Err(
+            "s3: config_secret: is for `distribution: k3s`: only Kubernetes has Secrets".to_owned()
+        );
+    }
+    let plain =
+        |each: char| each.is_ascii_lowercase() || each.is_ascii_digit() || "-.".contains(each);
+    let ends = |each: char| each.is_ascii_lowercase() || each.is_ascii_digit();
+    if name.len() <= 253
+        && name.chars().all(plain)
+        && name.starts_with(ends)
+        && name.ends_with(ends)
+    {
+        return Ok(());
+    }
+    Err("s3: config_secret: a Secret's name has lower-case letters, digits, `-` and `.`".to_owned())
+}
+
+/// A parser's message without the value that it quotes.
+fn without_values(message: &str) -> String {
+    let cut = message.split_once(": string \"").or_else(|| message.split_once(": integer `"));
+    cut.map_or_else(|| message.to_owned(), |(kind, _)| kind.to_owned())
+}

@@ -1,0 +1,271 @@
+//! Where a cluster's snapshots are: each server's directory, and S3.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::SnapshotSettings;
+use k3sup_rs_cluster::layout::{Role, kept};
+use k3sup_rs_cluster::snapshots::SnapshotView;
+use crate::context::Context;
+use crate::distribution::{self, Distribution};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_node::node::snapshots::s3::Bucket;
+use crate::operation::ActiveOperation;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_ssh::Session;
+use k3sup_rs_runner::address::Place;
+use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ansible::template::Engine;
+
+/// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
+pub const S3: &str = "s3";
+
+/// A server that is reached.
+pub(super) struct SnapshotServer {
+    pub(super) name: String,
+    pub(super) session: Box<dyn Session>,
+    pub(super) place: Place,
+    pub(super) distribution: &'static dyn Distribution,
+    /// Directory that stands for `/`; empty outside a lab.
+    root: String,
+    /// Its snapshots.
+    pub(super) dir: String,
+    /// What was noted of them.
+    pub(super) metadata: String,
+}
+
+/// A snapshot and its location.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct StoredSnapshot {
+    /// The name of the server that has it, or [`S3`].
+    #[serde(rename = "where")]
+    pub place: String,
+    /// Its metadata.
+    #[serde(flatten)]
+    pub view: SnapshotView,
+}
+
+/// All places that answer.
+pub(super) struct SnapshotStores {
+    pub(super) servers: Vec<SnapshotServer>,
+    pub(super) bucket: Option<Bucket>,
+    /// Who does not answer, and why.
+    pub(super) problems: Vec<String>,
+}
+
+impl SnapshotStores {
+    /// Reaches all servers at once.
+    ///
+    /// # Errors
+    /// None of them is reached, and there is no S3 either.
+    pub(super) async fn open(
+        inventory: &Inventory,
+        reach: &Reach,
+        settings: &SnapshotSettings,
+    ) -> Result<Self, Failure> {
+        let opened = inventory.servers().map(|host| server(inventory, reach, settings, host));
+        let mut servers = Vec::new();
+        let mut problems = Vec::new();
+        for opened in join_all(opened).await {
+            match opened {
+                Ok(server) => servers.push(server),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        let bucket = match settings.s3.as_ref().map(Bucket::open).transpose() {
+            Ok(bucket) => bucket,
+            Err(error) => {
+                problems.push(chain(&error));
+                None
+            }
+        };
+        if servers.is_empty() && bucket.is_none() {
+            let message = format!("no server is reached\n{}", problems.join("\n"));
+            return Err(Failure::new(ExitCode::Unreachable, message));
+        }
+        Ok(Self { servers, bucket, problems })
+    }
+
+    /// The snapshots of all places, oldest first.
+    pub(super) async fn list(&mut self) -> Vec<StoredSnapshot> {
+        let mut found = Vec::new();
+        let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
+        for (server, listed) in self.servers.iter().zip(listed) {
+            let place = server.name.clone();
+            match listed {
+                Ok(views) => {
+                    found.extend(
+                        views.into_iter().map(|view| StoredSnapshot { place: place.clone(), view }),
+                    );
+                }
+                Err(problem) => self.problems.push(format!("{place}: {problem}")),
+            }
+        }
+        if let Some(bucket) = &self.bucket {
+            match bucket.list().await {
+                Ok(views) => {
+                    found.extend(
+                        views.into_iter().map(|view| StoredSnapshot { place: S3.to_owned(), view }),
+                    );
+                }
+                Err(error) => self.problems.push(chain(&error)),
+            }
+        }
+        found.sort_by_key(|found| (found.view.created_unix_s, found.view.name.clone()));
+        found
+    }
+
+    /// Runs `act` with all reachable servers locked, and journals it as the command `what`.
+    pub(super) async fn with_lock<T>(
+        &mut self,
+        context: &Context,
+        inventory: &Inventory,
+        what: &str,
+        act: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut work = ActiveOperation::start(context, what, inventory)?;
+        let mut done = Ok(());
+        for server in &mut self.servers {
+            if done.is_ok() {
+                done = work.lock(&server.name, server.session.as_mut(), &server.root).await;
+            }
+        }
+        let done = match done {
+            Ok(()) => act(self, &mut work).await,
+            Err(failure) => Err(failure),
+        };
+        for server in &mut self.servers {
+            work.unlock(server.session.as_mut(), &server.root).await;
+        }
+        work.end(done)
+    }
+
+    /// Returns the error for a snapshot `name` that no reachable store has.
+    pub(super) fn not_found(&self, name: &str) -> Failure {
+        let message = format!("there is no snapshot {name}\n{}", self.problems.join("\n"));
+        Failure::new(ExitCode::Error, message.trim_end())
+            .hint("what there is: `k3sup-rs snapshot ls`")
+    }
+
+    /// The server of this name.
+    pub(super) fn server(&mut self, name: &str) -> Option<&mut SnapshotServer> {
+        self.servers.iter_mut().find(|server| server.name == name)
+    }
+}
+
+async fn server(
+    inventory: &Inventory,
+    reach: &Reach,
+    settings: &SnapshotSettings,
+    host: &Host,
+) -> Result<SnapshotServer, String> {
+    let mut session =
+        crate::server::session(reach, host).await.map_err(|failure| failure.message)?;
+    let facts = crate::server::facts(session.as_mut()).await;
+    let facts = facts.map_err(|why| format!("{}: {why}", host.name))?;
+    let place = Place::of(
+        &Engine::new(),
+        &host.name,
+        Role::Server,
+        &host.vars,
+        &facts,
+        inventory.distribution,
+    );
+    let data = &place.layout.data_dir;
+    let adopted = kept(inventory.distribution, Role::Server, &facts);
+    let usual = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
+    let usual = usual.map_or_else(|| format!("{data}/server/db/snapshots"), str::to_owned);
+    let root = facts.lab_root.clone().unwrap_or_default();
+    let distribution = distribution::select(inventory.distribution);
+    Ok(SnapshotServer {
+        distribution,
+        name: host.name.clone(),
+        dir: settings.dir.clone().unwrap_or(usual),
+        metadata: distribution.snapshot_metadata_dir(&place, &root),
+        root,
+        place,
+        session,
+    })
+}
+
+impl SnapshotServer {
+    async fn list(&mut self) -> Result<Vec<SnapshotView>, String> {
+        let read = Read::Snapshots { dir: self.dir.clone(), metadata: self.metadata.clone() };
+        match self.look(read).await? {
+            Observed::Snapshots(mut views) => {
+                for view in views.iter_mut().filter(|view| view.node.is_empty()) {
+                    view.node.clone_from(&self.name);
+                }
+                Ok(views)
+            }
+            _ => Err("the executor answers something else".to_owned()),
+        }
+    }
+
+    /// Reads a snapshot to its end on the host; `None` when it is not there.
+    pub(super) async fn verify(&mut self, name: &str) -> Result<Option<SnapshotView>, String> {
+        self.verify_at(self.path(name)).await
+    }
+
+    /// Like [`Self::verify`], for the file at `path`.
+    pub(super) async fn verify_at(&mut self, path: String) -> Result<Option<SnapshotView>, String> {
+        match self.look(Read::Snapshot { path }).await? {
+            Observed::Snapshot(view) => Ok(view.map(|view| *view)),
+            _ => Err("the executor answers something else".to_owned()),
+        }
+    }
+
+    /// What notes a snapshot that was read to its end, for the next list.
+    pub(super) fn noting(&self, view: &SnapshotView) -> Result<Vec<Change>, String> {
+        let note = format!("{}/{}", self.metadata, view.name);
+        let noted = serde_json::to_vec(view).map_err(|error| error.to_string())?;
+        Ok(vec![directory_of(&note), put(&note, FileContent::Bytes(Bytes::from(noted)))])
+    }
+
+    /// Notes it. Without a note the list only says less.
+    pub(super) async fn note(&mut self, view: &SnapshotView) {
+        let Ok(changes) = self.noting(view) else { return };
+        let answers = self.session.change(changes).await.unwrap_or_default();
+        for error in answers.into_iter().filter_map(Result::err) {
+            tracing::warn!("{}: {} is not noted as verified: {error}", self.name, view.name);
+        }
+    }
+
+    /// Where the snapshot of this name is.
+    pub(super) fn path(&self, name: &str) -> String {
+        format!("{}/{name}", self.dir)
+    }
+
+    pub(super) async fn look(&mut self, read: Read) -> Result<Observed, String> {
+        let answers = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
+        let answer = answers.into_iter().next();
+        answer.ok_or("no answer")?.map_err(|error| error.to_string())
+    }
+}
+
+/// Makes the directory in which `path` is.
+pub(super) fn directory_of(path: &str) -> Change {
+    let above = Path::new(path).parent().unwrap_or(Path::new("/"));
+    Change::MakeDirectory {
+        path: above.to_string_lossy().into_owned(),
+        mode: 0o700,
+        owner: None,
+        group: None,
+    }
+}
+
+/// Writes a file for root alone.
+pub(super) fn put(path: &str, content: FileContent) -> Change {
+    Change::PutFile {
+        path: path.to_owned(),
+        content,
+        mode: 0o600,
+        owner: None,
+        group: None,
+        backup: false,
+        validate: Vec::new(),
+    }
+}

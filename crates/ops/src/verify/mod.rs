@@ -1,0 +1,187 @@
+//! The failure drill: stops and kills servers one at a time while clients write, measures the
+//! outages, and proves that no acknowledged write was lost.
+
+mod clients;
+mod endpoints;
+mod timeline;
+mod verdict;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub(crate) use clients::DrillState;
+pub(crate) use endpoints::Endpoints;
+pub use verdict::{DRILL_FILE, MemberHashes, Verdict};
+
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_cluster::drill;
+use k3sup_rs_core::quorum;
+use crate::distribution::verify::Workload;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
+use crate::playbook_run::{PlaybookRun, Purpose};
+use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ansible::template::Var;
+use crate::{Context, distribution, server};
+use clients::Clients;
+use timeline::{Recorder, Timeline};
+
+/// The failures to inject.
+#[derive(Clone, Copy, Debug)]
+pub struct VerifyRequest {
+    /// Stops enough servers at once to lose the quorum, instead of the other failures.
+    pub quorum_loss: bool,
+    /// The duration of each failure, in seconds.
+    pub seconds: u64,
+}
+
+impl VerifyRequest {
+    fn playbook(self) -> PlaybookRun<'static> {
+        if self.quorum_loss {
+            PlaybookRun::new("verify-quorum.yml", Purpose::LoseQuorum)
+        } else {
+            PlaybookRun::new("verify.yml", Purpose::Tend)
+        }
+    }
+}
+
+/// The result of a drill whose writes could be checked.
+#[derive(Debug)]
+pub struct VerifyOutcome {
+    /// The measurements.
+    pub verdict: Verdict,
+    /// The result of the playbook. The verdict is valid even if it failed or was interrupted.
+    pub playbook: Result<(), Failure>,
+}
+
+impl VerifyOutcome {
+    /// Returns an error if the cluster failed the drill, or else if the playbook failed.
+    pub fn into_result(self) -> Result<(), Failure> {
+        match self.verdict.violation() {
+            Some(violation) => Err(Failure::new(ExitCode::Error, violation).hint(
+                "keep the data directories as they are, and the journal: k3sup-rs runs show last",
+            )),
+            None => self.playbook,
+        }
+    }
+}
+
+/// Runs the drill and stores its verdict with the cluster's state. Returns `None` in check mode.
+pub async fn verify(
+    context: &Context,
+    request: VerifyRequest,
+) -> Result<Option<VerifyOutcome>, Failure> {
+    let context = &with_drill_vars(context, request)?;
+    let inventory = context.inventory()?;
+    if context.options.check {
+        return request.playbook().run_to_success(context).await.map(|_| None);
+    }
+    confirm_unless_lab(context, request, &inventory)?;
+    let reach = context.connector(&inventory)?;
+    let view = current_view(context, &inventory, &reach).await?;
+    let workload = distribution::select(inventory.distribution)
+        .open_workload(&inventory, &view, &reach)
+        .await?;
+    let drill =
+        Drill { context, inventory: &inventory, reach: &reach, workload: workload.as_ref() };
+
+    let clients = Clients::start(&drill).await?;
+    let (playbook, failures) = drill.inject_failures(request, clients.state()).await;
+    let writes = clients.stop().await;
+
+    match (verdict::judge(&drill, &failures, writes).await, playbook) {
+        (Ok(verdict), playbook) => {
+            verdict.store().map(|()| Some(VerifyOutcome { verdict, playbook }))
+        }
+        (Err(failure), Ok(())) => Err(failure),
+        (Err(unknown), Err(failure)) => {
+            Err(failure.hint(format!("whether writes were lost is not known: {}", unknown.message)))
+        }
+    }
+}
+
+/// Validates the options, and returns a context with the variables that the playbooks read.
+fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context, Failure> {
+    if context.options.limit.is_some() || !context.options.tags.is_empty() {
+        let message = "--limit and --tags make no sense here: a drill is about the whole cluster";
+        return Err(Failure::new(ExitCode::BadInput, message));
+    }
+    let inventory = context.inventory()?;
+    let servers: Vec<String> = inventory.servers().map(|host| host.name.clone()).collect();
+    let too_many = (servers.len() + 1).saturating_sub(quorum::quorum(servers.len()));
+    let stopped: Vec<&String> = servers.iter().take(too_many).collect();
+    let vars = serde_json::json!({ "verify_seconds": request.seconds, "verify_stopped": stopped });
+    Ok(context.with_options(|options| options.extra_vars.push(vars.to_string())))
+}
+
+/// A drill in progress.
+struct Drill<'a> {
+    context: &'a Context,
+    inventory: &'a Inventory,
+    reach: &'a Reach,
+    workload: &'a dyn Workload,
+}
+
+impl Drill<'_> {
+    /// Runs the playbook, and starts what it stopped if it fails. Returns its result and the
+    /// failures that it injected.
+    async fn inject_failures(
+        &self,
+        request: VerifyRequest,
+        state: &DrillState,
+    ) -> (Result<(), Failure>, Vec<drill::Failure>) {
+        let recorder = Recorder { timeline: Timeline::default(), state: state.clone() };
+        let recorder = Arc::new(Mutex::new(recorder));
+        let run = request.playbook().on(self.inventory.clone()).with_listener(recorder.clone());
+        let result = run.run_to_success(self.context).await.map(drop);
+        if result.is_err() {
+            recorder.lock().timeline.recovery_started(state.elapsed_ms());
+            self.start_stopped_services().await;
+        }
+        let failures = recorder.lock().timeline.failures().to_vec();
+        (result, failures)
+    }
+
+    async fn start_stopped_services(&self) {
+        let context = self.context.step(None);
+        context.warning("what was stopped is started again");
+        let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
+        if let Err(failure) = run.run_to_success(&context).await {
+            let inventory = context.options.inventory.display();
+            context
+                .warning(&format!("{failure}\nhint: start the rest: k3sup-rs up -i {inventory}"));
+        }
+    }
+}
+
+async fn current_view(
+    context: &Context,
+    inventory: &Inventory,
+    reach: &Reach,
+) -> Result<ClusterView, Failure> {
+    server::find_active(inventory, reach).await.map(|server| server.view).map_err(|failure| {
+        failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
+    })
+}
+
+fn confirm_unless_lab(
+    context: &Context,
+    request: VerifyRequest,
+    inventory: &Inventory,
+) -> Result<(), Failure> {
+    let marked = |host: &Host| {
+        let said = matches!(host.vars.get("lab"), Some(Var::Plain(value) | Var::Template(value)) if *value == true);
+        said || matches!(host.connection(), Connection::Lab { .. })
+    };
+    if inventory.hosts.iter().all(marked) {
+        return Ok(());
+    }
+    let what = if request.quorum_loss {
+        "Take the QUORUM away from"
+    } else {
+        "Stop and KILL every server in turn, and stop load balancers, of"
+    };
+    let name = &inventory.cluster_name;
+    context.confirm(&format!("{what} the cluster {name}, which is not marked as a lab?"))
+}

@@ -1,0 +1,114 @@
+//! Shows the progress of operations on the terminal, and asks the user their questions.
+
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::BoxFuture;
+
+use super::ansible_cfg::AnsibleConfig;
+use super::ask::{self, Passwords};
+use super::output::{self, Format};
+use super::vault::VaultArgs;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use crate::ops::Observer;
+use crate::ops::playbook_run::{PlaybookStart, Purpose};
+use crate::ops::restore::RestoreEvent;
+use crate::ops::snapshot::SnapshotEvent;
+use crate::report::sink::{JsonSink, Look, TextSink};
+use crate::report::style::Style;
+use crate::report::text::Detail;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::vault::Vault;
+
+/// The observer of the command line.
+#[derive(Default)]
+pub(super) struct Terminal {
+    pub(super) format: Format,
+    /// Shows a playbook only if it changes something or fails.
+    pub(super) quiet: bool,
+    pub(super) passwords: Passwords,
+    pub(super) vault: VaultArgs,
+    pub(super) ansible: AnsibleConfig,
+}
+
+impl Observer for Terminal {
+    fn progress(&self, message: &str) -> Result<(), Failure> {
+        match self.format {
+            Format::Text => output::line(message),
+            Format::Json => Ok(()),
+        }
+    }
+
+    fn warning(&self, message: &str) {
+        output::error(message);
+    }
+
+    fn playbook_started(&self, start: &PlaybookStart<'_>) -> Box<dyn EventSink> {
+        if self.format == Format::Json && !start.is_ad_hoc && !start.is_validation {
+            return Box::new(JsonSink::new(std::io::stdout()));
+        }
+        let style = Style { colour: output::paints(&std::io::stdout()) };
+        let quiet = self.quiet || start.is_validation;
+        let verbosity = start.options.verbosity;
+        let detail = Detail { diff: start.options.diff, verbosity, style };
+        let look = if start.is_ad_hoc {
+            Look::Warnings
+        } else if start.purpose == Purpose::Own || verbosity > 0 {
+            // Authors of playbooks expect the output of `ansible-playbook`.
+            Look::Whole
+        } else {
+            Look::Short { width: output::size().map(|(columns, _)| columns), quiet }
+        };
+        let live = std::io::stderr().is_terminal() && !quiet;
+        Box::new(TextSink::new(std::io::stdout(), &look, detail, live).with_heartbeat())
+    }
+
+    fn restore_event(&self, event: &RestoreEvent<'_>) -> Result<(), Failure> {
+        super::restore::show_event(event, self.format)
+    }
+
+    fn snapshot_event(&self, event: &SnapshotEvent<'_>) -> Result<(), Failure> {
+        super::snapshot::show_event(event, self.format)
+    }
+
+    fn bundle_passphrase(&self, is_new: bool) -> Result<Secret, Failure> {
+        ask::new_secret("passphrase of the bundle", is_new)
+    }
+
+    fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
+        Box::pin(interrupts(interrupted))
+    }
+
+    fn confirm(&self, question: &str) -> Result<(), Failure> {
+        ask::confirm(question, false)
+    }
+
+    fn login(&self) -> Result<Asked, Failure> {
+        Ok(self.ansible.login(self.passwords.ask()?))
+    }
+
+    fn vault(&self) -> Result<Vault, Failure> {
+        self.vault.vault()
+    }
+
+    fn notice(&self, message: &str) -> Result<(), Failure> {
+        output::line(message)
+    }
+}
+
+/// The first Ctrl-C or SIGTERM lets the step under way end and starts no other; the second one
+/// ends the process.
+async fn interrupts(interrupted: Arc<AtomicBool>) {
+    loop {
+        k3sup_rs_node::node::host::stop_signal().await;
+        if interrupted.swap(true, Ordering::Relaxed) {
+            std::process::exit(i32::from(ExitCode::Interrupted as u8));
+        }
+        output::error(
+            "interrupted: the step under way ends, no other is started; once more to quit",
+        );
+    }
+}
