@@ -1,13 +1,13 @@
 //! `k3sup-rs agent`: the process of an agent.
 
-use sd_notify::NotifyState;
-
-use super::k3s::K3sOnly;
-use super::server::{NodeArgs, gather, one};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::agent::{Agent, is_registered};
 use k3sup_rs_node::node::config::{AgentConfig, Command, Values};
 use k3sup_rs_node::node::host;
+use sd_notify::NotifyState;
+
+use super::k3s::K3sOnly;
+use super::server::{NodeArgs, gather, one};
 
 const EXAMPLES: &str = "\
 Examples:

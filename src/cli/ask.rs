@@ -4,10 +4,11 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::output::at_rest;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Asked;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::reach::Asked;
+
+use super::output::at_rest;
 
 /// Longer ones are a mistake.
 const PASSWORD_BYTES_MAX: usize = 4096;

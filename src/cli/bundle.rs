@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use k3sup_rs_core::error::Failure;
+
 #[doc(hidden)]
 pub use crate::ops::bundle::{fetch, refresh};
 use crate::ops::cluster_state;

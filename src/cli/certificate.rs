@@ -5,10 +5,11 @@ mod check;
 
 use std::path::PathBuf;
 
-use super::output::{self, Format};
-use super::playbook::RunArgs;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::supervisor::rotation::Stage;
+
+use super::output::{self, Format};
+use super::playbook::RunArgs;
 use crate::ops::certificate::{self, CaRotation, RotateCaRequest};
 use crate::ops::local_node::LocalNode;
 

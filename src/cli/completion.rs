@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{Cli, output};
-use k3sup_rs_core::error::{ExitCode, Failure};
 
 /// For which shell.
 #[derive(Debug, clap::Args)]

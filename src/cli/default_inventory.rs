@@ -5,9 +5,9 @@ use std::path::Path;
 
 use clap::CommandFactory as _;
 use clap::parser::ValueSource;
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{Cli, output};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::inventory_discovery::{Discovery, discover};
 use crate::ops::inventory_source::DEFAULT_INVENTORY;
 

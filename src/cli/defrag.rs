@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::target::Target;
-use k3sup_rs_core::error::Failure;
 use crate::ops::defrag::{Defrag, DefragRequest};
 use crate::report;
 

@@ -1,10 +1,11 @@
 //! `k3sup-rs doctor`: what is wrong with a living cluster, why most likely, and what to do.
 
+use k3sup_rs_cluster::checks::Severity;
+use k3sup_rs_core::error::{ExitCode, Failure};
+
 use super::output::{self, Format};
 use super::preflight::json;
 use super::target::Target;
-use k3sup_rs_cluster::checks::Severity;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::preflight::doctor;
 use crate::report;
 use crate::report::style::Style;

@@ -2,8 +2,6 @@
 
 use std::fmt::Write as _;
 
-use sd_notify::NotifyState;
-
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::etcd::config::Config;
 use k3sup_rs_node::etcd::flags::{FLAGS, Use};
@@ -11,6 +9,7 @@ use k3sup_rs_node::etcd::server::Server;
 use k3sup_rs_node::etcd::{log, source};
 use k3sup_rs_node::node::host;
 use k3sup_rs_store::rpc::ETCD_API_VERSION;
+use sd_notify::NotifyState;
 
 /// Run a stand-alone member of the store under etcd's own flags and variables.
 #[derive(Debug, clap::Args)]
@@ -42,7 +41,11 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     for warning in &values.warnings {
         tracing::warn!("{warning}");
     }
-    tracing::info!(version = k3sup_rs_core::version::own(), api = ETCD_API_VERSION, "starting a member");
+    tracing::info!(
+        version = k3sup_rs_core::version::own(),
+        api = ETCD_API_VERSION,
+        "starting a member"
+    );
     let mut signals = host::StopSignals::new()?;
     let server = tokio::select! {
         started = Server::start(config) => started?,
@@ -66,7 +69,10 @@ async fn work(server: &Server) -> Result<(), Failure> {
 
 /// As etcd prints it; scripts read the first line.
 fn version() -> String {
-    format!("etcd Version: {ETCD_API_VERSION}\nk3sup-rs Version: {}\n", k3sup_rs_core::version::own())
+    format!(
+        "etcd Version: {ETCD_API_VERSION}\nk3sup-rs Version: {}\n",
+        k3sup_rs_core::version::own()
+    )
 }
 
 fn help() -> String {

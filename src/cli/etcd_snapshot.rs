@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::output;
 use k3sup_rs_cluster::snapshots::schedule::duration;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_node::node::config::S3Config;
-use k3sup_rs_node::node::snapshots::api::{Operation, SnapshotAnswer, SnapshotList, SnapshotRequest, rfc3339};
-use k3sup_rs_node::node::wire::Sent;
-use crate::ops::snapshot_api::SnapshotApi;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::snapshots::api::{
+    Operation, SnapshotAnswer, SnapshotList, SnapshotRequest, rfc3339,
+};
+use k3sup_rs_node::node::wire::Sent;
+
+use super::output;
+use crate::ops::snapshot_api::SnapshotApi;
 
 /// What to do.
 #[derive(Debug, clap::Args)]
@@ -250,8 +253,8 @@ fn list(list: &SnapshotList, format: &str) -> Result<(), Failure> {
     match format {
         "json" => output::json(list)?,
         "yaml" => {
-            let text =
-                k3sup_rs_core::yaml::to_text(list).map_err(|error| Failure::new(ExitCode::Error, error))?;
+            let text = k3sup_rs_core::yaml::to_text(list)
+                .map_err(|error| Failure::new(ExitCode::Error, error))?;
             output::write_all(text.as_bytes())?;
         }
         _ => {

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_ansible::inventory::Need;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::event::{Event, Status};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Need;
 use crate::ops::playbook_run::PlaybookRun;
 use crate::report::answers::{self, Answer};
 use crate::report::style::Style;
-use k3sup_rs_runner::event::{Event, Status};
 
 /// The task whose message is the whole answer of a host.
 const ANSWER: &str = "answer";

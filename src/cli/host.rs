@@ -4,12 +4,11 @@
 use std::io::Read as _;
 
 use bytes::Bytes;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_executor::Host;
 use tokio::io::AsyncWriteExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
-
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_executor::Host;
 
 /// Arguments of the executor. None is for people.
 #[derive(Debug, clap::Args)]

@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use k3sup_rs_ansible::inventory::{Host, Inventory, Need};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml::report;
+
 use super::output::{self, Format};
 use super::vault::VaultArgs;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory, Need};
 use crate::ops::inventory_source;
 #[doc(hidden)]
 pub use crate::ops::inventory_source::failure;
 use crate::report::inventory as view;
-use k3sup_rs_core::yaml::report;
 
 /// Which inventory, for all commands that need one.
 #[derive(Clone, Debug, clap::Args)]

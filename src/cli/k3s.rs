@@ -2,7 +2,6 @@
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-
 use k3sup_rs_node::node::config::schema::K3S_ONLY;
 
 /// None of K3s's own flags was given.

@@ -3,9 +3,10 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::target::Target;
-use k3sup_rs_core::error::Failure;
 use crate::ops::kubeconfig::{self, KubeconfigRequest};
 #[doc(hidden)]
 pub use crate::ops::kubeconfig::{fetch, keep, text_of};

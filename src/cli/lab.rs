@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use super::output::{self, Format};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_lab::hosts;
-use k3sup_rs_lab::hosts::{LabHost, LabHostView};
 use k3sup_rs_lab as lab;
-use k3sup_rs_lab::LabError;
+use k3sup_rs_lab::hosts::{LabHost, LabHostView};
+use k3sup_rs_lab::{LabError, hosts};
+
+use super::output::{self, Format};
 
 /// What to do with lab hosts.
 #[derive(Debug, clap::Subcommand)]

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::output::{self, Format};
-use super::playbook::RunArgs;
 use k3sup_rs_core::error::Failure;
-use crate::ops::playbook_run::Purpose;
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{ListedPlay, Options, list};
-use k3sup_rs_core::secret::Secret;
+
+use super::output::{self, Format};
+use super::playbook::RunArgs;
+use crate::ops::playbook_run::Purpose;
 
 /// What is shown in the place of a run.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]

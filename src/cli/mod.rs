@@ -57,11 +57,10 @@ pub mod version;
 use std::path::Path;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+pub use embed::run_if_invoked;
+use k3sup_rs_core::error::{ExitCode, Failure};
 pub use k3sup_rs_etcdctl as etcdctl;
 
-pub use embed::run_if_invoked;
-
-use k3sup_rs_core::error::{ExitCode, Failure};
 #[doc(hidden)]
 pub use crate::ops::ansible_cfg;
 

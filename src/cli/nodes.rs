@@ -1,8 +1,9 @@
 //! `k3sup-rs nodes`: the nodes of a cluster, like `kubectl get nodes`.
 
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::target::Target;
-use k3sup_rs_core::error::Failure;
 use crate::ops::{journal, server};
 use crate::report;
 

@@ -5,12 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::vault::Vault;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::reach::Asked;
 
 use super::ansible_cfg::AnsibleConfig;
 use super::ask::{self, Passwords};
 use super::output::{self, Format};
 use super::vault::VaultArgs;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::Observer;
 use crate::ops::playbook_run::{PlaybookStart, Purpose};
 use crate::ops::restore::RestoreEvent;
@@ -18,10 +22,6 @@ use crate::ops::snapshot::SnapshotEvent;
 use crate::report::sink::{JsonSink, Look, TextSink};
 use crate::report::style::Style;
 use crate::report::text::Detail;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::reach::Asked;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::vault::Vault;
 
 /// The observer of the command line.
 #[derive(Default)]

@@ -1,7 +1,8 @@
 //! `k3sup-rs os upgrade`: packages and kernels of all hosts, one at a time, without an outage.
 
-use super::playbook::{self, RunArgs};
 use k3sup_rs_core::error::Failure;
+
+use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
 /// What to do with the operating system.

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::playbook::RunArgs;
 use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::playbook::RunArgs;
 use crate::ops::ansible_cfg::AnsibleConfig;
 use crate::ops::inventory_source::DEFAULT_INVENTORY;
 use crate::ops::playbook_run::{PlaybookRun, Purpose};

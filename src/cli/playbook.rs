@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::reach::Asked;
+
 use super::ansible_cfg::AnsibleConfig;
 use super::ask::Passwords;
 use super::observer::Terminal;
 use super::output::{self, Format};
 use super::vault::VaultArgs;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Inventory;
 #[doc(hidden)]
 pub use crate::ops::Preflight;
 pub(super) use crate::ops::inventory_source::DEFAULT_INVENTORY as INVENTORY;
@@ -16,7 +18,6 @@ use crate::ops::playbook_run::PlaybookRun;
 #[doc(hidden)]
 pub use crate::ops::playbook_run::{PlaybookOutcome as Finished, Purpose, ensure_success as ended};
 use crate::ops::{Context, RunOptions};
-use k3sup_rs_runner::reach::Asked;
 
 /// Arguments of every command that runs a playbook.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -2,12 +2,12 @@
 
 use std::io::IsTerminal as _;
 
+use k3sup_rs_cluster::checks::{Finding, exit_code};
+use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
 use super::output::{self, Format};
 use super::target::Target;
-use k3sup_rs_cluster::checks::{Finding, exit_code};
-use k3sup_rs_core::error::Failure;
 use crate::ops::preflight::{PreflightRequest, preflight};
 use crate::report;
 use crate::report::style::Style;

@@ -1,7 +1,8 @@
 //! `k3sup-rs reboot`: the hosts that need it, one at a time, without an outage.
 
-use super::playbook::{self, RunArgs};
 use k3sup_rs_core::error::Failure;
+
+use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{RebootRequest, reboot};
 
 /// Which hosts, and how.

@@ -1,9 +1,10 @@
 //! `k3sup-rs remove NODE`: a node leaves the cluster for good, and everything that named it follows.
 
+use k3sup_rs_ansible::inventory::Place;
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Place;
 use crate::ops::membership::remove;
 
 /// The reason to take a removed node out of the inventory.

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use k3sup_rs_core::error::Failure;
 
 use super::inventory::InventoryArgs;
 use super::observer::Terminal;
 use super::output;
-use k3sup_rs_core::error::Failure;
 use crate::ops::inventory_source::DEFAULT_INVENTORY;
 use crate::ops::render::{HostFile, RenderRequest, render};
 use crate::ops::{Context, RunOptions};

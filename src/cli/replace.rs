@@ -1,8 +1,9 @@
 //! `k3sup-rs replace NODE`: a fresh node in the place of one that is dead or damaged.
 
+use k3sup_rs_core::error::Failure;
+
 use super::playbook::RunArgs;
 use super::remove::{REJOIN_WARNING, print_inventory_edit};
-use k3sup_rs_core::error::Failure;
 use crate::ops::Preflight;
 use crate::ops::membership::{ReplaceRequest, Replacement, replace};
 

@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use super::output::{self, Format};
-use super::target::Target;
+use k3sup_rs_ansible::inventory::Connection;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Connection;
+use k3sup_rs_core::pki::files;
+
+use super::output::{self, Format};
+use super::target::Target;
 use crate::ops::verify::DRILL_FILE;
 use crate::ops::{certificate, cluster_state, journal, server};
-use k3sup_rs_core::pki::files;
 use crate::report::page::{Drill, Page};
 
 /// How many runs are shown.

@@ -1,7 +1,8 @@
 //! `k3sup-rs reset`: hosts become as they were before `up`.
 
-use super::playbook::{self, RunArgs};
 use k3sup_rs_core::error::Failure;
+
+use super::playbook::{self, RunArgs};
 use crate::ops::reset::reset;
 
 /// What to take down, and how.

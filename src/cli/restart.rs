@@ -1,7 +1,8 @@
 //! `k3sup-rs restart`: every node, one server at a time, without an outage.
 
-use super::playbook::{self, RunArgs};
 use k3sup_rs_core::error::Failure;
+
+use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::restart;
 
 /// What to restart, and how.

@@ -1,12 +1,12 @@
 //! `k3sup-rs restore` and `k3sup-rs recover`.
 
+use k3sup_rs_cluster::fence::Operation;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::snapshot::BundleKey;
-use k3sup_rs_cluster::fence::Operation;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 
 /// What to restore, and how.

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::output::{self, Format};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::history::{Outcome, Record, Story};
+
+use super::output::{self, Format};
 use crate::ops::journal;
 use crate::report::style::Style;
 use crate::report::text::{Detail, lines};
-use k3sup_rs_runner::history::{Outcome, Record, Story};
 
 /// What to do with the runs.
 #[derive(Debug, clap::Subcommand)]

@@ -1,10 +1,11 @@
 //! `k3sup-rs secrets-encrypt`: whether a K3s cluster's Secrets are encrypted in its store, turning that on,
 //! and new keys.
 
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::target::Target;
-use k3sup_rs_core::error::Failure;
 use crate::ops::secrets_encrypt;
 use crate::report;
 

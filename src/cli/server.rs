@@ -2,16 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::config::{Command, ServerConfig, Values};
+use k3sup_rs_node::node::server::Server;
+use k3sup_rs_node::node::{config, host, reset};
 use sd_notify::NotifyState;
 
 use super::k3s::K3sOnly;
 use super::snapshot_flags::SnapshotFlags;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_node::node::config;
-use k3sup_rs_node::node::config::{Command, ServerConfig, Values};
-use k3sup_rs_node::node::server::Server;
-use k3sup_rs_node::node::{host, reset};
-use k3sup_rs_core::secret::Secret;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,7 +1,8 @@
 //! The flags of `server` about snapshots and S3: K3s's names and environment.
 
-use super::server::{Given, one};
 use k3sup_rs_core::secret::Secret;
+
+use super::server::{Given, one};
 
 /// When and where snapshots are taken.
 #[derive(Debug, clap::Args)]

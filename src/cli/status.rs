@@ -2,9 +2,10 @@
 
 mod watch;
 
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::target::Target;
-use k3sup_rs_core::error::Failure;
 use crate::ops::journal::now_unix_s;
 use crate::ops::status::{ensure_writable, status};
 use crate::report;

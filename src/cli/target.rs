@@ -2,13 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::inventory::{Inventory, Need};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml;
+use k3sup_rs_runner::reach::Asked;
+
 use super::ask::Passwords;
 use super::observer::Terminal;
 use super::output::Format;
 use super::vault::VaultArgs;
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Inventory, Need};
 #[doc(hidden)]
 pub use crate::ops::journal::now_unix_s;
 #[doc(hidden)]
@@ -16,8 +19,6 @@ pub use crate::ops::server::{
     ActiveServer as Answering, facts, find_active as view_of_any, session,
 };
 use crate::ops::{Context, RunOptions};
-use k3sup_rs_runner::reach::Asked;
-use k3sup_rs_core::yaml;
 
 /// Which cluster.
 #[derive(Debug, clap::Args)]

@@ -3,14 +3,15 @@
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::token::generate_password;
+use k3sup_rs_core::secret::Secret;
+
 use super::certificate::Here;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::target::Target;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::{cluster_state, token};
-use k3sup_rs_core::pki::token::generate_password;
-use k3sup_rs_core::secret::Secret;
 
 /// Longest token that is read, in bytes.
 const TOKEN_BYTES_MAX: u64 = 4096;

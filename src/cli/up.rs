@@ -1,11 +1,12 @@
 //! `k3sup-rs up`: from an inventory to a running cluster, in whatever state the hosts are.
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::error::Failure;
+
 use super::bundle;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::ops::Preflight;
 use crate::ops::up::{ClientCredentials, UpOutcome, up};
 use crate::report::checks;

@@ -1,8 +1,9 @@
 //! `k3sup-rs upgrade`: another version on every host, one server at a time.
 
+use k3sup_rs_core::error::Failure;
+
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use k3sup_rs_core::error::Failure;
 use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
 /// To what, and how.

@@ -4,10 +4,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::ask;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
+
+use super::ask;
 
 /// The label of a password that has none.
 const DEFAULT: &str = "default";

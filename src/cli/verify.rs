@@ -1,8 +1,9 @@
 //! `k3sup-rs verify`: the failure drill.
 
+use k3sup_rs_core::error::{ExitCode, Failure};
+
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::verify::{VerifyRequest, verify};
 use crate::report;
 

@@ -1,10 +1,10 @@
 //! `k3sup-rs version`.
 
+use k3sup_rs_cluster::protocol::PROTOCOL_VERSION;
+use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
 use super::output::{self, Format};
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_cluster::protocol::PROTOCOL_VERSION;
 
 /// How to show it.
 #[derive(Debug, clap::Args)]

@@ -1,6 +1,7 @@
 //! Renders the result of `adopt`.
 
 use k3sup_rs_k3s::adopted::Node;
+
 use crate::ops::adopt::AdoptOutcome;
 
 /// Returns what was found, what was left out, and the commands to run next.

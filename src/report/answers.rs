@@ -1,11 +1,11 @@
 //! What hosts answered to one command: equal answers together. Pure.
 
+use k3sup_rs_core::error::ExitCode;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
 use super::style::{Paint, Style};
 use super::text::clean;
-use k3sup_rs_core::error::ExitCode;
 
 /// What of a result is said in other words, or to nobody.
 const SAID: [&str; 15] = [

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use k3sup_rs_cluster::view::CertificateView;
+use k3sup_rs_core::pki::tree::RENEW_DAYS;
 use k3sup_rs_terminal::table;
 use serde::Serialize;
 
-use k3sup_rs_cluster::view::CertificateView;
 use crate::ops::units::age;
-use k3sup_rs_core::pki::tree::RENEW_DAYS;
 
 /// Seconds of a day.
 const DAY_S: u64 = 86_400;

@@ -2,9 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::style::{Paint, Style};
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_terminal::table::{render, table_of};
+
+use super::style::{Paint, Style};
 
 /// In the place of a host's name, for what is of all of them.
 const CLUSTER: &str = "(cluster)";

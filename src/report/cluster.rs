@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use comfy_table::Table;
-
-use k3sup_rs_core::quorum::{quorum, survives};
 use k3sup_rs_cluster::snapshots::SnapshotStanding;
 use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
-use crate::ops::units::{age, bytes};
+use k3sup_rs_core::quorum::{quorum, survives};
 use k3sup_rs_terminal::table::{render, table};
+
+use crate::ops::units::{age, bytes};
 
 /// Certificates with fewer days left than this are pointed out.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
@@ -201,8 +201,9 @@ fn warnings(view: &ClusterView, now_unix_s: u64) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::view::CertificateView;
+
+    use super::*;
 
     fn member(name: &str, id: &str, healthy: bool) -> MemberView {
         MemberView {

@@ -3,9 +3,10 @@
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
+use k3sup_rs_runner::event::Event;
+
 use super::short::named;
 use super::text::clean;
-use k3sup_rs_runner::event::Event;
 
 /// Time between two lines about the same step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(30);

@@ -1,12 +1,11 @@
 //! Renders an inventory like `ansible-inventory`, with secrets masked.
 
+use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
+use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::secret::MASK;
 use k3sup_rs_terminal::table::{render, table};
 use serde_json::{Map, Value as Json, json};
-
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
-use k3sup_rs_core::secret::MASK;
-use k3sup_rs_ansible::template::{Engine, Var};
 
 /// Returns all groups, and the variables of `hosts`.
 pub(crate) fn list(inventory: &Inventory, hosts: &[&Host]) -> Map<String, Json> {
@@ -149,8 +148,9 @@ fn shown_vars(host: &Host, template: &dyn Fn(&str, &Json) -> Json) -> Map<String
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_ansible::inventory::ExtraVars;
+
+    use super::*;
 
     fn inventory_of(text: &str) -> Inventory {
         let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();

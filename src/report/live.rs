@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use k3sup_rs_runner::event::Event;
+use k3sup_rs_terminal::output::moving;
 
 use super::short::named;
 use super::text::clean;
-use k3sup_rs_runner::event::Event;
-use k3sup_rs_terminal::output::moving;
 
 /// How often the line is drawn.
 const TICK: Duration = Duration::from_millis(200);

@@ -1,9 +1,9 @@
 //! How much hosts have to do, as a table. Pure.
 
+use k3sup_rs_terminal::table::{render, table};
 use serde::Serialize;
 
 use crate::ops::units::{age, bytes};
-use k3sup_rs_terminal::table::{render, table};
 
 /// How much a host has to do; nothing of one that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
+
 use super::style::Paint;
 use super::text::{self, COUNTS, Count, Detail, clean};
-use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 
 /// A step's time is told when it took so long.
 const LONG: Duration = Duration::from_secs(2);

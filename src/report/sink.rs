@@ -3,13 +3,14 @@
 use std::io::{IsTerminal as _, Write};
 use std::time::Instant;
 
+use k3sup_rs_runner::event::{Event, EventSink, HostRecap};
+use k3sup_rs_terminal::output::{at_rest, moving};
+
 use super::heartbeat::{self, Heartbeat};
 use super::live::Live;
 use super::short::Short;
 use super::terminal::printable;
 use super::text::{Detail, lines};
-use k3sup_rs_runner::event::{Event, EventSink, HostRecap};
-use k3sup_rs_terminal::output::{at_rest, moving};
 
 /// How much of a run is shown.
 pub enum Look {

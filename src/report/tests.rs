@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use k3sup_rs_runner::event::{Event, EventSink, HostRecap, Status, TaskResult};
+
 use super::short::Short;
 use super::sink::{JsonSink, Look, TextSink};
 use super::style::Style;
 use super::text::Detail;
-use k3sup_rs_runner::event::{Event, EventSink, HostRecap, Status, TaskResult};
 
 fn result(status: Status, message: Option<&str>) -> Event {
     Event::Result(Box::new(TaskResult {

@@ -1,8 +1,9 @@
 //! Events as Ansible shows them: plain lines. Pure: gives text, does not print.
 
+use k3sup_rs_runner::event::{Event, HostRecap, Status, TaskResult};
+
 use super::style::{Paint, Style};
 use super::terminal::is_control;
-use k3sup_rs_runner::event::{Event, HostRecap, Status, TaskResult};
 
 /// Width of a banner, as Ansible's on a terminal of 80 columns.
 const BANNER_WIDTH: usize = 79;

@@ -1,8 +1,8 @@
 //! Renders the verdict of a failure drill.
 
+use k3sup_rs_cluster::drill::Kind;
 use k3sup_rs_terminal::table::{render, table};
 
-use k3sup_rs_cluster::drill::Kind;
 use crate::ops::verify::Verdict;
 
 /// Returns a table of the failures, followed by a summary.

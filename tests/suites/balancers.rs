@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::store::Store;
-use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
+
+use crate::support::store::Store;
+use crate::support::{Lab, shown, wait_for};
 
 /// A lab with three servers and a load balancer, unless HAProxy is missing.
 fn balanced(net: &str, patient: bool) -> Option<Lab> {

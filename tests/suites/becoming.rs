@@ -9,10 +9,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use crate::support::sshd::{Sshd, installed, is_for_tests, options, reach, status};
 use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{Become, Method, RemoteError, Session, SshTarget};
+
+use crate::support::sshd::{Sshd, installed, is_for_tests, options, reach, status};
 
 /// So that each has a name of its own.
 static PEOPLE: AtomicU32 = AtomicU32::new(0);

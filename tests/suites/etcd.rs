@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use k3sup_rs::pki::{Authority, Leaf, Purpose};
+use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs::rpc::pb::etcdserverpb as pb;
+
 use crate::support::member::Member;
 use crate::support::store::{Store, insist};
 use crate::support::trio::Trio;
 use crate::support::{BINARY, shown, wait_for};
-use k3sup_rs::pki::{Authority, Leaf, Purpose};
-use k3sup_rs::rpc::client::TlsFiles;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
 
 fn run(directory: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(BINARY);

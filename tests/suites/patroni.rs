@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde_json::Value;
+
 use crate::support::trio::Trio;
 use crate::support::{shown, wait_for};
-use serde_json::Value;
 
 /// The Python that has Patroni: `K3SUP_TEST_PATRONI` names it, else it is where
 /// `.ci/patroni target/patroni` puts it. `None`, and a word about it, when there is none.

@@ -1,10 +1,10 @@
 //! What `render` prints, judged by the programs that read it. One that is not installed is SKIPPED,
 //! and the test says so.
 
-use crate::support;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::support;
 use crate::support::shown;
 
 const INVENTORY: &str = "

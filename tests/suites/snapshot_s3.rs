@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::Lab;
-use crate::support::bucket::{Manner, Service};
-use crate::support::s3::{MINIO_KEYS, Minio, S3};
-use crate::support::seed::Random;
 use k3sup_rs::cluster::snapshots::SnapshotView;
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::s3::{Bucket, S3Error};
 use k3sup_rs::node::wire::Sent;
 use k3sup_rs::secret::Secret;
+
+use crate::support::Lab;
+use crate::support::bucket::{Manner, Service};
+use crate::support::s3::{MINIO_KEYS, Minio, S3};
+use crate::support::seed::Random;
 
 fn config(endpoint: &str, timeout: Duration) -> S3Config {
     S3Config {

@@ -6,15 +6,16 @@
     reason = "a test's helpers fail by panicking, and say what they skip"
 )]
 
-use crate::support::sshd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::sshd::{Sshd, installed, is_for_tests, key, options, public, reach, status};
 use k3sup_rs::host::protocol::{Change, CommandSpec, Observed, Read};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{ConnectOptions, RemoteError, SshTarget};
 use russh::keys::Algorithm;
+
+use crate::support::sshd;
+use crate::support::sshd::{Sshd, installed, is_for_tests, key, options, public, reach, status};
 
 /// Whether the host lets us in, with a program that is no executor; else the refusal.
 async fn let_in(ssh: SshTarget, options: &ConnectOptions) -> Result<(), RemoteError> {

@@ -9,4 +9,3 @@ pub mod pattern;
 pub mod plan;
 pub mod playbook;
 pub mod template;
-

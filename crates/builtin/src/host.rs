@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_node::node::client;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_store::rpc::client::{TlsFiles, connect};
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::Disk`]. Blocks the thread.
@@ -34,11 +34,7 @@ pub fn tls_files(data_dir: &str) -> TlsFiles {
 }
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::StoreHash`].
-pub async fn store_hash(
-    data_dir: &str,
-    endpoint: &str,
-    revision: i64,
-) -> HostResult<(i64, u32)> {
+pub async fn store_hash(data_dir: &str, endpoint: &str, revision: i64) -> HostResult<(i64, u32)> {
     let failed =
         |why: String| HostError::other(format!("cannot get the store hash from {endpoint}: {why}"));
     let client = connect(&[endpoint.to_owned()], Some(&tls_files(data_dir)));
@@ -70,9 +66,9 @@ pub async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostRe
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::HandOver`].
 pub async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
-    client::hand_over(Path::new(data_dir), supervisor)
-        .await
-        .map_err(|error| HostError::other(format!("cannot transfer leadership to another server: {}", chain(&error))))
+    client::hand_over(Path::new(data_dir), supervisor).await.map_err(|error| {
+        HostError::other(format!("cannot transfer leadership to another server: {}", chain(&error)))
+    })
 }
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::ForgetNode`].

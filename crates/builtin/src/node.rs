@@ -3,7 +3,9 @@
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Measure, MetricsSource, Read};
-use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT, SUPERVISOR_PORT};
+use k3sup_rs_core::limits::{
+    AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT, SUPERVISOR_PORT,
+};
 use k3sup_rs_distribution::NodeReads;
 use k3sup_rs_distribution::settings::{bracketed, said};
 
@@ -25,11 +27,18 @@ impl NodeReads for BuiltInReads<'_> {
     }
 
     fn cluster(&self) -> Read {
-        Read::Cluster { data_dir: self.layout.data_dir.clone(), supervisor: self.supervisor.to_owned() }
+        Read::Cluster {
+            data_dir: self.layout.data_dir.clone(),
+            supervisor: self.supervisor.to_owned(),
+        }
     }
 
     fn ready(&self, timeout_ms: u64) -> Read {
-        Read::Ready { data_dir: self.layout.data_dir.clone(), supervisor: self.supervisor.to_owned(), timeout_ms }
+        Read::Ready {
+            data_dir: self.layout.data_dir.clone(),
+            supervisor: self.supervisor.to_owned(),
+            timeout_ms,
+        }
     }
 
     fn metrics(&self, node_ip: &str, _: bool) -> MetricsSource {
@@ -91,4 +100,3 @@ pub(crate) fn listens(
         }
     }
 }
-

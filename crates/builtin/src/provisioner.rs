@@ -6,7 +6,9 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Duties, K3sNode, Role};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::{Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup};
+use k3sup_rs_distribution::{
+    Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
+};
 use k3sup_rs_node::node::config::etcd::differences;
 use serde_json::Value as Json;
 
@@ -58,11 +60,19 @@ impl Provisioner for BuiltInProvisioner {
         None
     }
 
-    fn prepare<'a>(&self, _: &'a mut dyn RunState, _: bool) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
+    fn prepare<'a>(
+        &self,
+        _: &'a mut dyn RunState,
+        _: bool,
+    ) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
         Box::pin(ready(Ok(Preparation::default())))
     }
 
-    fn check_release<'a>(&self, _: &'a mut dyn RunState, _: bool) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    fn check_release<'a>(
+        &self,
+        _: &'a mut dyn RunState,
+        _: bool,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
         Box::pin(ready(Ok(())))
     }
 
@@ -85,4 +95,3 @@ fn texts(value: &Json) -> Vec<String> {
         _ => Vec::new(),
     }
 }
-

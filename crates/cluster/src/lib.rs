@@ -20,4 +20,3 @@ pub mod view;
 
 pub use k3sup_rs_core::member::MemberId;
 pub use k3sup_rs_core::quorum;
-

@@ -14,19 +14,18 @@ mod parts;
 mod pods;
 mod store;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 pub use answers::{
     Cgroups, Done, Facts, HostError, HostErrorKind, Inode, Listener, Observed, Output,
     PackageFacts, PathFacts, PathKind, SavedSnapshot, ServiceFacts, UserFacts,
 };
+use bytes::Bytes;
 pub use http::{HttpAnswer, HttpRequest, Save};
 pub use machine::{Machine, Mount, Nic, NicAddress};
 pub use mark::{MARK, is_marked};
 pub use measure::{DiskSpeed, Door, Measure, Measured, MetricsSource, Opened, Reached, Vitals};
 pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceAction};
 pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
+use serde::{Deserialize, Serialize};
 pub use store::{StoreEndpoint, StoreMaintenance, StoreStatus};
 
 use crate::layout::K3sNode;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use k3sup_rs_core::quorum::{quorum, survives};
+
 use super::view::ClusterView;
 
 /// The safety rule that a finding refers to.

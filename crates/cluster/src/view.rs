@@ -143,4 +143,3 @@ pub struct NodeView {
     /// Taints as `key=value:effect`.
     pub taints: Vec<String>,
 }
-

@@ -14,4 +14,3 @@ pub struct LogEnd {
     /// The index of the last entry.
     pub index: u64,
 }
-

@@ -133,7 +133,9 @@ impl Sealed {
             header.ok_or(VaultError::Malformed("the vault header is missing"))?.split(';');
         let version = fields.next().unwrap_or_default();
         if !matches!(version, "1.1" | "1.2") || fields.next() != Some("AES256") {
-            return Err(VaultError::Malformed("only versions 1.1 and 1.2 with AES256 are supported"));
+            return Err(VaultError::Malformed(
+                "only versions 1.1 and 1.2 with AES256 are supported",
+            ));
         }
         let damaged = || VaultError::Malformed("it is damaged");
         let body = hex::decode(lines.collect::<String>()).map_err(|_| damaged())?;

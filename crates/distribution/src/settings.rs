@@ -47,4 +47,3 @@ pub fn said_address(engine: &Engine, name: &str, vars: &Vars) -> String {
     let address = said(engine, vars, "node_ip").or_else(|| said(engine, vars, "ansible_host"));
     address.unwrap_or_else(|| name.to_owned())
 }
-

@@ -3,11 +3,16 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    AlarmMember, AlarmResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseKeepAliveResponse,
+    LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Member, MemberAddResponse,
+    MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
+    PutResponse, RangeResponse, ResponseHeader, WatchResponse,
+};
+use k3sup_rs_store::rpc::pb::mvccpb::{Event, KeyValue};
 use serde_json::{Value as Json, json};
 
 use super::show::{Answer, Fields, Table};
-use k3sup_rs_store::rpc::pb::etcdserverpb::{AlarmMember, AlarmResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Member, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse, RangeResponse, ResponseHeader, WatchResponse};
-use k3sup_rs_store::rpc::pb::mvccpb::{Event, KeyValue};
 
 /// As Go writes it: without what is zero.
 pub(super) fn header(header: Option<&ResponseHeader>) -> Json {

@@ -1,14 +1,17 @@
 //! Whether users must log in: `auth enable|disable|status`.
 
 use clap::Subcommand;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_store::rpc::client::Client;
+use k3sup_rs_store::rpc::errors::ApiError;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
+    AuthUserGrantRoleRequest,
+};
 
 use super::connection::Connection;
 use super::show::Show;
-use k3sup_rs_core::error::Failure;
 use crate::output;
-use k3sup_rs_store::rpc::client::Client;
-use k3sup_rs_store::rpc::errors::ApiError;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest};
 
 /// The user that may do everything, and the role that lets it.
 const ROOT: &str = "root";

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::passwords;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::pki::tls;
 use k3sup_rs_core::pki::tls::{Roots, Shown};
-use k3sup_rs_core::pki::{KeyPairPem, PkiError};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, tls};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::rpc::client;
 use k3sup_rs_store::rpc::client::{Client, User};
-use k3sup_rs_core::secret::Secret;
+
+use super::passwords;
 
 /// Where a server writes how it is asked.
 const ENVIRONMENT: &str = "/var/lib/k3sup/server/cred/etcdctl.env";

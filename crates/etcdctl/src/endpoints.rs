@@ -3,15 +3,17 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::errors::ApiError;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    HashKvRequest, HashKvResponse, MemberListRequest, RangeRequest, StatusRequest, StatusResponse,
+};
 use serde_json::{Value as Json, json};
 
 use super::answers::{header, sparse};
 use super::connection::Connection;
 use super::show::{Answer, Fields, Show, Table};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::output;
-use k3sup_rs_store::rpc::errors::ApiError;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{HashKvRequest, HashKvResponse, MemberListRequest, RangeRequest, StatusRequest, StatusResponse};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

@@ -4,18 +4,21 @@ use std::io::Read as _;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::errors::ApiError;
+use k3sup_rs_store::rpc::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use k3sup_rs_store::rpc::pb::etcdserverpb::watch_request::RequestUnion;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    WatchCreateRequest, WatchRequest,
+};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::answers::kind;
 use super::connection::Connection;
 use super::show::Show;
 use super::{hex_number, refused};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::output;
-use k3sup_rs_store::rpc::errors::ApiError;
-use k3sup_rs_store::rpc::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use k3sup_rs_store::rpc::pb::etcdserverpb::watch_request::RequestUnion;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest};
 
 /// Which keys.
 #[derive(Debug, clap::Args)]

@@ -1,15 +1,18 @@
 //! Leases: `lease grant|revoke|timetolive|list|keep-alive`.
 
 use clap::Subcommand;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::errors::ApiError;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest,
+};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::connection::Connection;
 use super::show::Show;
 use super::{hex_number, refused};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::output;
-use k3sup_rs_store::rpc::errors::ApiError;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

@@ -19,11 +19,11 @@ mod upkeep;
 mod users;
 
 use clap::Subcommand;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_terminal::{output, table};
 
 use self::connection::Connection;
 use self::show::{Shape, Show};
-use k3sup_rs_core::error::{ExitCode, Failure};
 
 const EXAMPLES: &str = "\
 Examples:

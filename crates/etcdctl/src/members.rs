@@ -1,13 +1,16 @@
 //! Members: `member list|add|remove|update|promote`, `move-leader`.
 
 use clap::Subcommand;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MoveLeaderRequest, ResponseHeader, StatusRequest,
+};
 
 use super::connection::Connection;
 use super::hex_number;
 use super::show::{Answer, Show};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::output;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, ResponseHeader, StatusRequest};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

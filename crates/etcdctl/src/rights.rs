@@ -3,12 +3,18 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_store::rpc::pb::authpb::Permission;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    AuthRoleAddResponse, AuthRoleDeleteResponse, AuthRoleGetResponse,
+    AuthRoleGrantPermissionResponse, AuthRoleListResponse, AuthRoleRevokePermissionResponse,
+    AuthStatusResponse, AuthUserAddResponse, AuthUserChangePasswordResponse,
+    AuthUserDeleteResponse, AuthUserGetResponse, AuthUserGrantRoleResponse, AuthUserListResponse,
+    AuthUserRevokeRoleResponse,
+};
 use serde_json::{Value as Json, json};
 
 use super::answers::{encoded, header, sparse};
 use super::show::{Answer, Fields};
-use k3sup_rs_store::rpc::pb::authpb::Permission;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{AuthRoleAddResponse, AuthRoleDeleteResponse, AuthRoleGetResponse, AuthRoleGrantPermissionResponse, AuthRoleListResponse, AuthRoleRevokePermissionResponse, AuthStatusResponse, AuthUserAddResponse, AuthUserChangePasswordResponse, AuthUserDeleteResponse, AuthUserGetResponse, AuthUserGrantRoleResponse, AuthUserListResponse, AuthUserRevokeRoleResponse};
 
 /// Answers that have nothing but their header.
 macro_rules! bare {

@@ -2,16 +2,19 @@
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_store::rpc::client::Client;
+use k3sup_rs_store::rpc::pb::authpb::Permission;
+use k3sup_rs_store::rpc::pb::authpb::permission::Type;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleListRequest, AuthRoleRevokePermissionRequest,
+};
 
 use super::connection::Connection;
 use super::keys::{Keys, behind};
 use super::show::Show;
-use k3sup_rs_core::error::Failure;
 use crate::output;
-use k3sup_rs_store::rpc::client::Client;
-use k3sup_rs_store::rpc::pb::authpb::Permission;
-use k3sup_rs_store::rpc::pb::authpb::permission::Type;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

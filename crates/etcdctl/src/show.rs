@@ -3,12 +3,12 @@
 use std::fmt::{Display, Write as _};
 
 use clap::ValueEnum;
-use serde_json::Value as Json;
-
-use super::go;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_store::rpc::pb::etcdserverpb::ResponseHeader;
 use k3sup_rs_store::rpc::pb::mvccpb::KeyValue;
+use serde_json::Value as Json;
+
+use super::go;
 use crate::{output, table};
 
 /// How to print.

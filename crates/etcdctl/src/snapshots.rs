@@ -4,12 +4,6 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use serde_json::{Value as Json, json};
-
-use super::connection::Connection;
-use super::endpoints::size;
-use super::refused;
-use super::show::{Answer, Fields, Show, Table};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::etcd::config::Config;
 use k3sup_rs_node::etcd::restore::Restore;
@@ -17,9 +11,15 @@ use k3sup_rs_node::etcd::source;
 use k3sup_rs_node::node::database;
 use k3sup_rs_node::node::database::{HashCheck, Status};
 use k3sup_rs_node::node::snapshots::inspect::content;
-use crate::output;
 use k3sup_rs_store::rpc::pb::etcdserverpb::SnapshotRequest;
 use k3sup_rs_store::store::types::Revision;
+use serde_json::{Value as Json, json};
+
+use super::connection::Connection;
+use super::endpoints::size;
+use super::refused;
+use super::show::{Answer, Fields, Show, Table};
+use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

@@ -5,19 +5,20 @@ use std::io::BufRead;
 use std::os::unix::ffi::OsStringExt as _;
 
 use clap::Parser;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use k3sup_rs_store::rpc::pb::etcdserverpb::request_op::Request;
+use k3sup_rs_store::rpc::pb::etcdserverpb::response_op::Response;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
 use serde_json::{Value as Json, json};
 
 use super::answers::{encoded, header, sparse};
 use super::connection::Connection;
-use super::go;
-use super::keys;
 use super::show::{Answer, Fields, Show};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use super::{go, keys};
 use crate::output;
-use k3sup_rs_store::rpc::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use k3sup_rs_store::rpc::pb::etcdserverpb::request_op::Request;
-use k3sup_rs_store::rpc::pb::etcdserverpb::response_op::Response;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 
 const GRAMMAR: &str = r#"Three parts, each ended by an empty line:
   comparisons   value("KEY") = "VALUE", mod("KEY") > "0"; create, mod, version or value, and =, !=, < or >

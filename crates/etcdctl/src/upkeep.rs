@@ -1,13 +1,15 @@
 //! Keeping a cluster: `alarm`, `compaction`, `defrag`.
 
 use clap::Subcommand;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_store::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest,
+};
 
 use super::connection::Connection;
 use super::show::Show;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::output;
-use k3sup_rs_store::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest};
 
 /// `compaction`.
 #[derive(Debug, clap::Args)]

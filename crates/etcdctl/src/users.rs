@@ -1,16 +1,18 @@
 //! Users: `user add|delete|get|list|passwd|grant-role|revoke-role`.
 
 use clap::{ArgAction, Subcommand};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::rpc::pb::authpb::UserAddOptions;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
+};
 
 use super::connection::Connection;
-use super::passwords;
-use super::roles;
 use super::show::Show;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use super::{passwords, roles};
 use crate::output;
-use k3sup_rs_store::rpc::pb::authpb::UserAddOptions;
-use k3sup_rs_store::rpc::pb::etcdserverpb::{AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest};
-use k3sup_rs_core::secret::Secret;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

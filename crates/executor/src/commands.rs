@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
+use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempPath;
@@ -17,9 +20,6 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::users;
-use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
 
 /// The timeout for commands that do not specify one.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);

@@ -5,10 +5,11 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 
-use crate::serve::Host;
-use crate::{files, users};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Cgroups, Facts};
+
+use crate::serve::Host;
+use crate::{files, users};
 
 /// Gathers all [`Facts`].
 pub(crate) async fn read(host: &Host) -> HostResult<Facts> {
@@ -111,8 +112,9 @@ impl Lab {
 /// Derives a stable, unique ID in the format of `/etc/machine-id` from the lab host's root
 /// directory.
 fn machine_id(root: &Path) -> String {
-    use sha2::Digest as _;
     use std::os::unix::ffi::OsStrExt as _;
+
+    use sha2::Digest as _;
     let mut id = hex::encode(sha2::Sha256::digest(root.as_os_str().as_bytes()));
     id.truncate(32);
     id

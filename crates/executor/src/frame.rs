@@ -6,12 +6,11 @@
 
 use std::io;
 
+use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zeroize::Zeroizing;
-
-use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 
 /// An error reading or writing a frame.
 #[derive(Debug, thiserror::Error)]
@@ -73,10 +72,7 @@ pub fn framed(body: &[u8]) -> Result<Zeroizing<Vec<u8>>, FrameError> {
 }
 
 /// Writes an encoded body as one frame and flushes.
-pub async fn write<W: AsyncWrite + Unpin>(
-    stream: &mut W,
-    body: &[u8],
-) -> Result<(), FrameError> {
+pub async fn write<W: AsyncWrite + Unpin>(stream: &mut W, body: &[u8]) -> Result<(), FrameError> {
     stream.write_all(&framed(body)?).await?;
     stream.flush().await?;
     Ok(())
@@ -103,8 +99,9 @@ pub async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::protocol::Request;
+
+    use super::*;
 
     #[tokio::test]
     async fn a_frame_comes_back_as_it_was() {

@@ -6,6 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, HttpAnswer, HttpRequest, Save};
+use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
+use k3sup_rs_core::pki::tls::{Shown, certificates, client_believing_anybody};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError};
+use k3sup_rs_core::secret::Secret;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Method, Response, Url};
 use rustls::{ClientConfig, RootCertStore};
@@ -17,12 +23,6 @@ use tokio::time::timeout;
 use crate::files;
 use crate::files::Digester;
 use crate::serve::blocking;
-use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
-use k3sup_rs_core::pki::tls::{Shown, certificates, client_believing_anybody};
-use k3sup_rs_core::pki::{KeyPairPem, PkiError};
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, HttpAnswer, HttpRequest, Save};
-use k3sup_rs_core::secret::Secret;
 
 /// The maximum number of redirects, the same as in Python's `urllib`.
 const REDIRECTS_MAX: usize = 10;
@@ -283,8 +283,10 @@ async fn download(
     if let Some((digester, hash)) = wanted {
         let found = digester.finish();
         if found != *hash {
-            let message =
-                format!("the checksum of {} is {found}, not {hash}: the download was discarded", answer.url);
+            let message = format!(
+                "the checksum of {} is {found}, not {hash}: the download was discarded",
+                answer.url
+            );
             return Err(HostError::other(message));
         }
     }
@@ -426,7 +428,11 @@ mod tests {
             serving.await.unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "hello\n");
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file remains");
+        assert_eq!(
+            std::fs::read_dir(directory.path()).unwrap().count(),
+            1,
+            "no temporary file remains"
+        );
     }
 
     #[tokio::test]

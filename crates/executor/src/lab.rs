@@ -69,7 +69,6 @@ pub fn supervisor_socket(root: &Path) -> PathBuf {
     root.join("run/supervisor.sock")
 }
 
-
 /// Sends one request to the supervisor of the host whose directory is `root`, and waits up to
 /// `timeout` for the response.
 pub fn call(root: &Path, request: &Request, timeout: Duration) -> io::Result<Response> {
@@ -80,7 +79,10 @@ pub fn call(root: &Path, request: &Request, timeout: Duration) -> io::Result<Res
     stream.write_all(line.as_bytes())?;
     let mut answer = String::new();
     match BufReader::new(stream).read_line(&mut answer) {
-        Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the supervisor closed the connection")),
+        Ok(0) => Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the supervisor closed the connection",
+        )),
         Ok(_) => Ok(serde_json::from_str(&answer)?),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(io::Error::new(io::ErrorKind::TimedOut, "the supervisor did not respond in time"))

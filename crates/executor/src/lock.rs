@@ -4,13 +4,13 @@
 //! The lock is acquired with `O_EXCL`. Before every change, the session checks that it still owns
 //! the file, so a run that lost the lock makes no further changes. All times use this host's clock.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use crate::files;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, LockHolder};
+
+use crate::files;
 
 /// The lock is renewed after this fraction of its TTL has elapsed, rather than on every change.
 const RENEW_AFTER_DIVISOR: u64 = 4;

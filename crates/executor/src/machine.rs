@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use if_addrs::IfAddr;
+use k3sup_rs_cluster::protocol::{Machine, Mount, Nic, NicAddress};
 
 use crate::{commands, users};
-use k3sup_rs_cluster::protocol::{Machine, Mount, Nic, NicAddress};
 
 /// Gathers all [`Machine`] facts. `release` holds the assignments in `/etc/os-release`.
 pub(super) fn machine(release: &HashMap<String, String>) -> Machine {

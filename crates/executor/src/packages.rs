@@ -7,11 +7,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::commands;
-use crate::serve::Host;
-use k3sup_rs_core::limits::PACKAGES_TIMEOUT_MS;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, PackageAction, PackageFacts};
+use k3sup_rs_core::limits::PACKAGES_TIMEOUT_MS;
+
+use crate::commands;
+use crate::serve::Host;
 
 /// The timeout for a package manager query, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;
@@ -158,8 +159,10 @@ pub(crate) async fn change(
             .hint("install it on this machine with its own package manager, then run again"));
     }
     let Some(manager) = Manager::detect() else {
-        return Err(HostError::other(format!("no supported package manager was found for {shown}"))
-            .hint("install it manually, then run again"));
+        return Err(HostError::other(format!(
+            "no supported package manager was found for {shown}"
+        ))
+        .hint("install it manually, then run again"));
     };
     let what = match action {
         PackageAction::Install => format!("install {shown}"),

@@ -6,11 +6,10 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::timeout;
-
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{COMMAND, HostError, Listener};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::timeout;
 
 /// The time that an orphaned executor may take to exit.
 const LEAVING_TIME: Duration = Duration::from_secs(3);

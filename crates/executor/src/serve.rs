@@ -3,19 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{
+    Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::frame;
 use crate::frame::FrameError;
 use crate::lock::LockGuard;
 use crate::measure::{Doors, measure};
 use crate::services::Manager;
-use crate::{NodeAdmin, busy, commands, facts, files, http, packages, users};
-use crate::ports;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response};
+use crate::{NodeAdmin, busy, commands, facts, files, frame, http, packages, ports, users};
 
 /// The maximum number of reads in one request that run concurrently.
 const READS_AT_ONCE: usize = 16;
@@ -84,7 +83,20 @@ impl Host {
                     .await
                     .map(Observed::Listener)
             }
-            Read::Disk { .. } | Read::Cluster { .. } | Read::Ready { .. } | Read::K3sDisk { .. } | Read::K3sCluster { .. } | Read::K3sReady { .. } | Read::Snapshot { .. } | Read::Snapshots { .. } | Read::LogEnd { .. } | Read::K3sLogEnd { .. } | Read::K3sStoreHash { .. } | Read::StoreHash { .. } | Read::K3sTokenHash { .. } | Read::K3sSandboxFailures { .. } => node.read(read).await,
+            Read::Disk { .. }
+            | Read::Cluster { .. }
+            | Read::Ready { .. }
+            | Read::K3sDisk { .. }
+            | Read::K3sCluster { .. }
+            | Read::K3sReady { .. }
+            | Read::Snapshot { .. }
+            | Read::Snapshots { .. }
+            | Read::LogEnd { .. }
+            | Read::K3sLogEnd { .. }
+            | Read::K3sStoreHash { .. }
+            | Read::StoreHash { .. }
+            | Read::K3sTokenHash { .. }
+            | Read::K3sSandboxFailures { .. } => node.read(read).await,
             Read::Measure(what) => measure(what, self, node).await.map(Observed::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
                 .await
@@ -103,7 +115,12 @@ impl Host {
         }
     }
 
-    async fn change(&self, node: &dyn NodeAdmin, change: Change, kept: &mut Kept) -> HostResult<Done> {
+    async fn change(
+        &self,
+        node: &dyn NodeAdmin,
+        change: Change,
+        kept: &mut Kept,
+    ) -> HostResult<Done> {
         let lock = &mut kept.lock;
         match change {
             Change::Lock { path, holder, ttl_ms, steal } => {
@@ -115,7 +132,12 @@ impl Host {
         self.make(node, change, &mut kept.grown).await
     }
 
-    async fn make(&self, node: &dyn NodeAdmin, change: Change, grown: &mut Option<files::Grown>) -> HostResult<Done> {
+    async fn make(
+        &self,
+        node: &dyn NodeAdmin,
+        change: Change,
+        grown: &mut Option<files::Grown>,
+    ) -> HostResult<Done> {
         match change {
             Change::PutFile { .. } => return files::put(change, grown, &self.hashes).await,
             Change::MakeDirectory { path, mode, owner, group } => {
@@ -147,15 +169,35 @@ impl Host {
             Change::Packages { names, action, update_cache } => {
                 packages::change(self, &names, action, update_cache).await?;
             }
-            Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } | Change::RemoveMember { .. } | Change::RemoveK3sMember { .. } | Change::HandOver { .. } | Change::ForgetNode { .. } | Change::HandOverK3s { .. } | Change::RotateK3sToken { .. } | Change::ProbeK3sPods { .. } | Change::MakeK3sAuthorities { .. } | Change::MaintainStore { .. } | Change::SaveK3sSnapshot { .. } | Change::DeleteK3sSnapshot { .. } => return node.change(self, change).await,
+            Change::UnpackSnapshot { .. }
+            | Change::BumpSnapshot { .. }
+            | Change::RemoveMember { .. }
+            | Change::RemoveK3sMember { .. }
+            | Change::HandOver { .. }
+            | Change::ForgetNode { .. }
+            | Change::HandOverK3s { .. }
+            | Change::RotateK3sToken { .. }
+            | Change::ProbeK3sPods { .. }
+            | Change::MakeK3sAuthorities { .. }
+            | Change::MaintainStore { .. }
+            | Change::SaveK3sSnapshot { .. }
+            | Change::DeleteK3sSnapshot { .. } => return node.change(self, change).await,
             Change::Lock { .. } | Change::Unlock { .. } => {
-                return Err(HostError::other("a lock request cannot be applied as a change to the host"));
+                return Err(HostError::other(
+                    "a lock request cannot be applied as a change to the host",
+                ));
             }
         }
         Ok(Done::Ok)
     }
 
-    async fn answer<R>(&self, node: &dyn NodeAdmin, request: Request, input: &mut R, kept: &mut Kept) -> Response
+    async fn answer<R>(
+        &self,
+        node: &dyn NodeAdmin,
+        request: Request,
+        input: &mut R,
+        kept: &mut Kept,
+    ) -> Response
     where
         R: AsyncRead + Unpin,
     {
@@ -210,7 +252,12 @@ struct Kept {
 /// # Errors
 /// Returns an error if the stream fails or carries an invalid message. A caller with a different
 /// protocol version is sent our version, and then the session ends.
-pub async fn serve<R, W>(host: &Host, node: &dyn NodeAdmin, mut input: R, mut output: W) -> std::io::Result<()>
+pub async fn serve<R, W>(
+    host: &Host,
+    node: &dyn NodeAdmin,
+    mut input: R,
+    mut output: W,
+) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -258,8 +305,7 @@ fn broken(error: FrameError) -> std::io::Error {
 /// limit. Changes have still been applied, and only their output is lost.
 fn too_long(response: &Response, length: usize) -> Response {
     let error = || {
-        let message =
-            format!("the results total {length} bytes, more than fits in one message");
+        let message = format!("the results total {length} bytes, more than fits in one message");
         HostError::new(HostErrorKind::TooLarge, message).hint("request less data at a time")
     };
     match response {

@@ -5,9 +5,10 @@
 
 use std::path::Path;
 
-use crate::commands;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, UserFacts};
+
+use crate::commands;
 
 /// The timeout for `getent`, in milliseconds.
 const TOOL_TIMEOUT_MS: u64 = 60_000;

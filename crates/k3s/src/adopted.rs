@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value as Json, json};
-
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::k3s::installed::{Installed, as_config};
+use k3sup_rs_cluster::layout::Role;
+use serde_json::{Map, Value as Json, json};
 
 /// Settings that belong to an individual node rather than to its role.
 const OF_A_NODE: [&str; 10] = [

@@ -1,14 +1,15 @@
 //! The name, components and listeners of a K3s node, and the reads that observe it.
 
 use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{Distribution, Duties, K3sNode, Layout, Role, kept};
 use k3sup_rs_cluster::protocol::{Facts, Measure, MetricsSource, Read};
-use k3sup_rs_core::limits::{AGENT_LB_PORT, CLIENT_PORT, K3S_METRICS_PORT, KUBELET_PORT, PEER_PORT};
+use k3sup_rs_core::limits::{
+    AGENT_LB_PORT, CLIENT_PORT, K3S_METRICS_PORT, KUBELET_PORT, PEER_PORT,
+};
 use k3sup_rs_distribution::settings::{said, server_port};
 use k3sup_rs_distribution::{NodeInputs, NodeReads};
 use serde_json::{Value as Json, json};
-
-use k3sup_rs_cluster::k3s::flags;
 
 /// Builds the reads that observe a K3s node.
 pub struct K3sReads<'a> {
@@ -119,4 +120,3 @@ pub(crate) fn k3s_listens(
     }
     if is_lab && role == Role::Agent { Vec::new() } else { listens }
 }
-

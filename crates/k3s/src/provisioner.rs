@@ -6,7 +6,9 @@ use k3sup_rs_cluster::checks::Need;
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
 use k3sup_rs_cluster::layout::{Duties, K3sNode};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::{Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup};
+use k3sup_rs_distribution::{
+    Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
+};
 
 use crate::prepare::ReleasePlanner;
 use crate::{files, node};
@@ -61,7 +63,11 @@ impl Provisioner for K3sProvisioner {
         }
         for (key, default) in DEFAULT_NETWORKS {
             let networks = setting(key)?;
-            needs.networks.extend(if networks.is_empty() { vec![default.to_owned()] } else { networks });
+            needs.networks.extend(if networks.is_empty() {
+                vec![default.to_owned()]
+            } else {
+                networks
+            });
         }
         Ok(needs)
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use k3sup_rs_core::fs::write_atomic;
 use rustix::fs::FlockOperation;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::paths::{HostPaths, labs_dir, private_dir, subdirectories};
 use super::process::Process;
 use super::{LabError, SSH_PORT, keys};
-use k3sup_rs_core::fs::write_atomic;
 
 /// The time that a lab host gets to start listening. A host that exits is detected without waiting
 /// this long.
@@ -133,7 +133,8 @@ fn wait_for_address(host: &LabHost) -> Result<(), LabError> {
     while answers(host) {
         if Instant::now() >= until {
             let address = access(host).address;
-            let reason = format!("{address} is in use by another process (possibly a host of another lab)");
+            let reason =
+                format!("{address} is in use by another process (possibly a host of another lab)");
             return Err(LabError::host(&host.name, reason));
         }
         std::thread::sleep(Duration::from_millis(50));

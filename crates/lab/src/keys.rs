@@ -4,12 +4,12 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
+use k3sup_rs_core::fs::write_atomic;
 use russh::keys::ssh_key::LineEnding;
 use russh::keys::{Algorithm, PrivateKey};
 
 use super::paths::{HostPaths, private_dir};
 use super::{LabError, SSH_PORT};
-use k3sup_rs_core::fs::write_atomic;
 
 /// Reads a key, generating it first if it does not exist.
 pub(super) fn read_or_make(path: &Path) -> Result<PrivateKey, LabError> {

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use k3sup_rs_core::fs::write_atomic;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::LabError;
-use k3sup_rs_core::fs::write_atomic;
 
 /// A process that a pid file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

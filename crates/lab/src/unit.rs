@@ -173,7 +173,8 @@ fn time_span(value: &str) -> Result<Duration, String> {
     if let Ok(seconds) = value.parse() {
         return Ok(Duration::from_secs(seconds));
     }
-    humantime::parse_duration(value).map_err(|error| format!("{value:?} is not a valid time span: {error}"))
+    humantime::parse_duration(value)
+        .map_err(|error| format!("{value:?} is not a valid time span: {error}"))
 }
 
 /// Returns the logical lines with their numbers. Comments and blank lines are skipped, and a

@@ -4,7 +4,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, Done, HostError, Measure, Measured, Observed, Read, ServiceAction};
+use k3sup_rs_cluster::protocol::{
+    Change, Done, HostError, Measure, Measured, Observed, Read, ServiceAction,
+};
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
 
@@ -34,48 +36,46 @@ impl NodeAdmin for Dispatcher {
 
 async fn read(read: Read) -> HostResult<Observed> {
     match read {
-            Read::Disk { data_dir } => {
-                blocking(move || builtin::disk(&data_dir)).await.map(Observed::Disk)
-            }
-            Read::Cluster { data_dir, supervisor } => {
-                builtin::view(&data_dir, &supervisor).await.map(Observed::Cluster)
-            }
-            Read::Ready { data_dir, supervisor, timeout_ms } => {
-                Ok(Observed::Ready(builtin::ready(&data_dir, &supervisor, timeout_ms).await))
-            }
-            Read::K3sDisk { data_dir } => {
-                blocking(move || k3s::disk(&data_dir)).await.map(Observed::Disk)
-            }
-            Read::K3sCluster { node } => k3s::view(&node).await.map(Observed::Cluster),
-            Read::K3sReady { node, timeout_ms } => {
-                Ok(Observed::Ready(k3s::ready(&node, timeout_ms).await))
-            }
-            Read::Snapshot { path } => blocking(move || snapshots::read(&path))
-                .await
-                .map(|view| Observed::Snapshot(view.map(Box::new))),
-            Read::Snapshots { dir, metadata } => {
-                blocking(move || snapshots::list(&dir, &metadata)).await.map(Observed::Snapshots)
-            }
-            Read::LogEnd { data_dir } => {
-                blocking(move || builtin::log_end(&data_dir)).await.map(Observed::LogEnd)
-            }
-            Read::K3sLogEnd { data_dir } => {
-                blocking(move || k3s::log_end(&data_dir)).await.map(Observed::LogEnd)
-            }
-            Read::K3sStoreHash { data_dir, revision } => {
-                let hash = k3s::store_hash(&data_dir, revision).await;
-                hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
-            }
-            Read::StoreHash { data_dir, endpoint, revision } => {
-                let hash = builtin::store_hash(&data_dir, &endpoint, revision).await;
-                hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
-            }
-            Read::K3sTokenHash { data_dir } => {
-                k3s::token::hash(&data_dir).await.map(Observed::Text)
-            }
-            Read::K3sSandboxFailures { node } => {
-                Ok(Observed::Names(k3s::pods::sandbox_failures(&node).await))
-            }
+        Read::Disk { data_dir } => {
+            blocking(move || builtin::disk(&data_dir)).await.map(Observed::Disk)
+        }
+        Read::Cluster { data_dir, supervisor } => {
+            builtin::view(&data_dir, &supervisor).await.map(Observed::Cluster)
+        }
+        Read::Ready { data_dir, supervisor, timeout_ms } => {
+            Ok(Observed::Ready(builtin::ready(&data_dir, &supervisor, timeout_ms).await))
+        }
+        Read::K3sDisk { data_dir } => {
+            blocking(move || k3s::disk(&data_dir)).await.map(Observed::Disk)
+        }
+        Read::K3sCluster { node } => k3s::view(&node).await.map(Observed::Cluster),
+        Read::K3sReady { node, timeout_ms } => {
+            Ok(Observed::Ready(k3s::ready(&node, timeout_ms).await))
+        }
+        Read::Snapshot { path } => blocking(move || snapshots::read(&path))
+            .await
+            .map(|view| Observed::Snapshot(view.map(Box::new))),
+        Read::Snapshots { dir, metadata } => {
+            blocking(move || snapshots::list(&dir, &metadata)).await.map(Observed::Snapshots)
+        }
+        Read::LogEnd { data_dir } => {
+            blocking(move || builtin::log_end(&data_dir)).await.map(Observed::LogEnd)
+        }
+        Read::K3sLogEnd { data_dir } => {
+            blocking(move || k3s::log_end(&data_dir)).await.map(Observed::LogEnd)
+        }
+        Read::K3sStoreHash { data_dir, revision } => {
+            let hash = k3s::store_hash(&data_dir, revision).await;
+            hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
+        }
+        Read::StoreHash { data_dir, endpoint, revision } => {
+            let hash = builtin::store_hash(&data_dir, &endpoint, revision).await;
+            hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
+        }
+        Read::K3sTokenHash { data_dir } => k3s::token::hash(&data_dir).await.map(Observed::Text),
+        Read::K3sSandboxFailures { node } => {
+            Ok(Observed::Names(k3s::pods::sandbox_failures(&node).await))
+        }
         _ => Err(misrouted()),
     }
 }
@@ -97,42 +97,42 @@ async fn measure(host: &Host, what: Measure) -> HostResult<Measured> {
 
 async fn apply(host: &Host, change: Change) -> HostResult<Done> {
     match change {
-            Change::UnpackSnapshot { path, to } => {
-                blocking(move || snapshots::unpack(&path, &to)).await?;
-            }
-            Change::BumpSnapshot { path, to, revision } => {
-                blocking(move || snapshots::bump(&path, &to, revision)).await?;
-            }
-            Change::RemoveMember { data_dir, supervisor, member_id } => {
-                builtin::remove_member(&data_dir, &supervisor, &member_id).await?;
-            }
-            Change::RemoveK3sMember { node, member } => k3s::remove(&node, &member).await?,
-            Change::HandOver { data_dir, supervisor } => {
-                builtin::hand_over(&data_dir, &supervisor).await?;
-            }
-            Change::ForgetNode { data_dir, supervisor, name } => {
-                builtin::forget_node(&data_dir, &supervisor, &name).await?;
-            }
-            Change::HandOverK3s { node } => k3s::hand_over(&node).await?,
-            Change::RotateK3sToken { data_dir, supervisor, token } => {
-                k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
-            }
-            Change::ProbeK3sPods { node, targets, timeout_ms } => {
-                return Ok(Done::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
-            }
-            Change::MakeK3sAuthorities { data_dir, path } => {
-                blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
-            }
-            Change::MaintainStore { endpoint, step } => {
-                maintenance::maintain(&endpoint, step).await?;
-            }
-            Change::SaveK3sSnapshot { node, base } => {
-                let saved = k3s::snapshots::save(host.lab_root(), &node, &base).await;
-                return saved.map(Done::Snapshot);
-            }
-            Change::DeleteK3sSnapshot { node, name } => {
-                k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
-            }
+        Change::UnpackSnapshot { path, to } => {
+            blocking(move || snapshots::unpack(&path, &to)).await?;
+        }
+        Change::BumpSnapshot { path, to, revision } => {
+            blocking(move || snapshots::bump(&path, &to, revision)).await?;
+        }
+        Change::RemoveMember { data_dir, supervisor, member_id } => {
+            builtin::remove_member(&data_dir, &supervisor, &member_id).await?;
+        }
+        Change::RemoveK3sMember { node, member } => k3s::remove(&node, &member).await?,
+        Change::HandOver { data_dir, supervisor } => {
+            builtin::hand_over(&data_dir, &supervisor).await?;
+        }
+        Change::ForgetNode { data_dir, supervisor, name } => {
+            builtin::forget_node(&data_dir, &supervisor, &name).await?;
+        }
+        Change::HandOverK3s { node } => k3s::hand_over(&node).await?,
+        Change::RotateK3sToken { data_dir, supervisor, token } => {
+            k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
+        }
+        Change::ProbeK3sPods { node, targets, timeout_ms } => {
+            return Ok(Done::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
+        }
+        Change::MakeK3sAuthorities { data_dir, path } => {
+            blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
+        }
+        Change::MaintainStore { endpoint, step } => {
+            maintenance::maintain(&endpoint, step).await?;
+        }
+        Change::SaveK3sSnapshot { node, base } => {
+            let saved = k3s::snapshots::save(host.lab_root(), &node, &base).await;
+            return saved.map(Done::Snapshot);
+        }
+        Change::DeleteK3sSnapshot { node, name } => {
+            k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
+        }
         _ => return Err(misrouted()),
     }
     Ok(Done::Ok)

@@ -9,9 +9,8 @@ mod measure;
 mod snapshots;
 
 use k3sup_rs_executor::Host;
-use tokio::io::{AsyncRead, AsyncWrite};
-
 pub use measure::certificates;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Answers the control node's requests in order until `input` ends.
 ///

@@ -3,16 +3,18 @@
 use std::error::Error as _;
 use std::time::{Duration, Instant};
 
-use tonic::{Code, Status};
-
-use crate::measure::metrics;
 use k3sup_rs_cluster::checks::counters;
-use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus};
+use k3sup_rs_cluster::protocol::{
+    HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus,
+};
+use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
 use k3sup_rs_store::rpc::client::{Client, connect};
 use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
+use tonic::{Code, Status};
+
+use crate::measure::metrics;
 
 /// The delay between attempts. It is short so that a brief period in which etcd is up is not
 /// missed.

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k3sup_rs_cluster::view::CertificateView;
-use k3sup_rs_core::error::chain;
-use k3sup_rs_node::node::client;
-use k3sup_rs_node::node::http::{Connector, HttpError};
-use k3sup_rs_core::pki::inspect::Facts;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, MetricsSource};
+use k3sup_rs_cluster::view::CertificateView;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_node::node::client;
+use k3sup_rs_node::node::http::{Connector, HttpError};
 
 /// The directories that hold certificates, relative to the data directory of the built-in node or
 /// K3s.
@@ -79,9 +79,10 @@ pub(crate) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>
             let connector = Connector::plain(METRICS_TIMEOUT);
             match connector.ask(authority, "GET", "/metrics", None, &[]).await {
                 Ok(answer) if answer.status < 300 => Ok(Some(answer.text())),
-                Ok(answer) => {
-                    Err(HostError::other(format!("{authority} responded with status {}", answer.status)))
-                }
+                Ok(answer) => Err(HostError::other(format!(
+                    "{authority} responded with status {}",
+                    answer.status
+                ))),
                 Err(HttpError::Connect(_)) => Ok(None),
                 Err(error) => Err(HostError::other(chain(&error))),
             }

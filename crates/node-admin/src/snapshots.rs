@@ -4,13 +4,13 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
 
-use k3sup_rs_executor::files::absolute;
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
-use k3sup_rs_core::error::chain;
-use k3sup_rs_node::node::database::bump_revision;
-use k3sup_rs_node::node::snapshots::inspect::{content, glance, inspect};
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_executor::files::absolute;
+use k3sup_rs_node::node::database::bump_revision;
+use k3sup_rs_node::node::snapshots::inspect::{content, glance, inspect};
 
 /// The maximum number of snapshots listed per directory. The newest are listed.
 const LISTED_MAX: usize = 1000;
@@ -96,7 +96,9 @@ fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
             ..SnapshotView::default()
         },
     };
-    if let Some(noted) = k3sup_rs_node::node::snapshots::noted(noted).filter(|noted| view.is_still(noted)) {
+    if let Some(noted) =
+        k3sup_rs_node::node::snapshots::noted(noted).filter(|noted| view.is_still(noted))
+    {
         view.complete(noted);
     }
     Some(view)

@@ -3,4 +3,3 @@
 
 pub mod etcd;
 pub mod node;
-

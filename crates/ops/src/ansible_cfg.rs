@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::HostKeys;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::Asked;
 use k3sup_rs_runner::{PlayDefaults, Shared};
 

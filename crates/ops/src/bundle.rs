@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::pki::files;
+use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_ssh::Session;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::files;
 use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ssh::Session;
+
 use crate::{cluster_state, server};
 
 /// Name of each file in the bundle, and where it comes from on a server, under its data directory.

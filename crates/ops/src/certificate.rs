@@ -1,16 +1,16 @@
 //! Lists and rotates the certificates and CAs of a cluster.
 
 use futures::future::join_all;
-
+use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_node::node::supervisor::rotation::Stage;
 use k3sup_rs_core::pki::Token;
-use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
-use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
+use k3sup_rs_node::node::supervisor::rotation::Stage;
 use k3sup_rs_runner::reach::Reach;
+
+use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
 use crate::{Context, distribution, server};
 
 /// The certificates of several hosts.

@@ -4,9 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use etcetera::BaseStrategy;
-
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::pki::token::generate_password;
 use k3sup_rs_core::secret::Secret;

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use k3sup_rs_ansible::inventory::{Inventory, Need};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::reach::{Asked, Reach};
+use k3sup_rs_runner::{Library, PlayDefaults, Shared};
 use parking_lot::Mutex;
 
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::{Inventory, Need};
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
 use crate::observer::Observer;
 use crate::playbook_run::Purpose;
-use k3sup_rs_runner::reach::{Asked, Reach};
-use k3sup_rs_runner::{Library, PlayDefaults, Shared};
 
 /// Options that all operations share.
 #[derive(Clone, Debug)]

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::ansible_cfg::AnsibleConfig;
 use k3sup_rs_core::error::Failure;
+
+use crate::ansible_cfg::AnsibleConfig;
 
 /// What inventories are called, in the order in which they are looked for.
 const NAMES: [&str; 3] = ["inventory", "inventories", "hosts"];

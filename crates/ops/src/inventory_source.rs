@@ -6,15 +6,14 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use serde_json::{Map, Value as Json, json};
-
-use k3sup_rs_runner::control::ControlMachine;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::{Inventory, Need, Request, is_secret_name};
-use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_ansible::template::Outside;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::Vault;
 use k3sup_rs_core::yaml::{Finding, report};
+use k3sup_rs_runner::control::ControlMachine;
+use serde_json::{Map, Value as Json, json};
 
 /// The inventory that is used when none is named.
 pub const DEFAULT_INVENTORY: &str = "inventory.yaml";
@@ -298,8 +297,9 @@ fn bad(why: impl Into<String>) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_ansible::inventory::{Connection, ExtraVars};
+
+    use super::*;
 
     fn read(source: &str, text: String) -> Inventory {
         let texts = BTreeMap::from([(source.to_owned(), text)]);

@@ -5,14 +5,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use etcetera::BaseStrategy;
-
-use crate::cluster_state::io_failure;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_runner::history;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::history::{Record, Story};
 use k3sup_rs_runner::operator::owner;
-use k3sup_rs_runner::{Beginning, Journal};
+use k3sup_rs_runner::{Beginning, Journal, history};
+
+use crate::cluster_state::io_failure;
 
 /// Returns the current time in seconds since the Unix epoch.
 pub fn now_unix_s() -> u64 {

@@ -6,11 +6,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{Method, header};
-use serde_json::Value as Json;
-
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::{KeyPairPem, tls};
 use k3sup_rs_core::secret::Secret;
+use serde_json::Value as Json;
 
 /// How long one try may take before the next server is tried: K3s gives its etcd as long to find a leader.
 pub(crate) const TRY: Duration = Duration::from_secs(5);

@@ -2,20 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value as Json;
-
-use k3sup_rs_k3s::kubeconfig::{adapted, merged};
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::files;
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_distribution::settings;
-use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
-use crate::{Context, cluster_state, distribution, journal, server};
 use k3sup_rs_core::yaml;
+use k3sup_rs_distribution::settings;
+use k3sup_rs_k3s::kubeconfig::{adapted, merged};
+use k3sup_rs_runner::reach::Reach;
+use serde_json::Value as Json;
+
+use crate::{Context, cluster_state, distribution, journal, server};
 
 /// Largest kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;

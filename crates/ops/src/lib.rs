@@ -70,4 +70,3 @@ pub mod verify;
 
 pub use context::{Context, Preflight, RunOptions};
 pub use observer::{Observer, Silent};
-

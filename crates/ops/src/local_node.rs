@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::agent::is_registered;
 use k3sup_rs_node::node::client;
 use k3sup_rs_node::node::client::ClientError;
 use k3sup_rs_node::node::supervisor::rotation::Stage;
-use k3sup_rs_core::secret::Secret;
 
 /// The default data directory of a node.
 const DATA_DIR: &str = "/var/lib/k3sup";

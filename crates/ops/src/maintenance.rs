@@ -1,7 +1,8 @@
 //! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
 
-use crate::Context;
 use k3sup_rs_core::error::Failure;
+
+use crate::Context;
 use crate::playbook_run::{PlaybookRun, Purpose};
 
 /// Options for rebooting hosts.

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
-use k3sup_rs_ssh::Session;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ssh::Session;
 
 /// Longest token file, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
-
 use k3sup_rs_core::error::{ExitCode, Failure};
-use crate::playbook_run::PlaybookStart;
-use crate::restore::RestoreEvent;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::vault::Vault;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::Asked;
-use k3sup_rs_core::secret::Secret;
+
+use crate::playbook_run::PlaybookStart;
+use crate::restore::RestoreEvent;
 use crate::snapshot::SnapshotEvent;
-use k3sup_rs_core::vault::Vault;
 
 /// Receives the progress of an operation and answers its questions.
 ///

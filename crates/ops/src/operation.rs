@@ -1,13 +1,14 @@
 //! The journal and the cluster lock of an operation that changes hosts without a playbook.
 
-use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::Inventory;
-use crate::journal;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, Observed};
-use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::event::{Event, EventSink, Status, TaskResult};
 use k3sup_rs_runner::{Ending, Journal, VerbLock};
+use k3sup_rs_ssh::{RemoteError, Session};
+
+use crate::context::Context;
+use crate::journal;
 
 /// An operation in progress, which owns a journal and can lock servers.
 pub(crate) struct ActiveOperation {

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use parking_lot::Mutex;
-
-use crate::context::{Context, RunOptions};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ssh::Progress;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{Reach, Told, fleet};
 use k3sup_rs_runner::{Job, Options, RunSummary, execute, inspect};
-use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ssh::Progress;
+use parking_lot::Mutex;
+
+use crate::context::{Context, RunOptions};
 use crate::{cluster_state, journal, snapshot};
 
 /// The purpose of a playbook run. The name cannot tell: a user's playbook may be `site.yml` too.

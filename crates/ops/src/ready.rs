@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml;
 use serde_json::{Map, Value as Json, json};
 
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::kube_api::{Api, client};
 use crate::{Observer, cluster_state};
-use k3sup_rs_core::yaml;
 
 /// The account that pods run as when they name none: without it none starts.
 const ACCOUNT: &str = "/api/v1/namespaces/default/serviceaccounts/default";

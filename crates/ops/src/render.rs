@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_core::pki::Token;
-use crate::playbook_run::Purpose;
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{Wish, preview};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::Var;
+use serde_json::json;
+
+use crate::playbook_run::Purpose;
 use crate::{Context, cluster_state, distribution, snapshot, token};
 
 /// The file to render, and its host.

@@ -1,9 +1,10 @@
 //! Removes nodes and all their data from hosts.
 
-use crate::Context;
+use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Host;
+
+use crate::Context;
 use crate::playbook_run::{PlaybookRun, Purpose};
 
 /// Asks for confirmation, then returns the hosts to the state they had before `up`.

@@ -1,15 +1,14 @@
 //! Shows and changes the encryption of a K3s cluster's Secrets at rest.
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_k3s::{duties, k3s_supervisor};
 use serde::{Deserialize, Serialize};
 
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::playbook_run::{PlaybookRun, Purpose};
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
-use k3sup_rs_k3s::duties;
-use k3sup_rs_k3s::k3s_supervisor;
 use crate::server::{self, ActiveServer};
-use k3sup_rs_ansible::template::Engine;
 use crate::{Context, distribution, preflight};
 
 /// How long a server may take to say how it keeps Secrets, in milliseconds.

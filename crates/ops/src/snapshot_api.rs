@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_node::node::client;
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::client::ClientError;
 use k3sup_rs_node::node::config::ServerUrl;
 use k3sup_rs_node::node::snapshots::api::SnapshotRequest;
-use k3sup_rs_node::node::trust;
-use k3sup_rs_core::pki::{Token, files};
-use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::{client, trust};
 
 /// How long a snapshot may take, S3 left aside: K3s's 2 min, for a store that is larger.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
-use crate::playbook_run::{PlaybookRun, Purpose};
 use k3sup_rs_core::secret::Secret;
+
+use crate::playbook_run::{PlaybookRun, Purpose};
 use crate::{Context, cluster_state, distribution};
 
 /// The playbook that gives all nodes the new token.

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::error::Failure;
+
 use crate::playbook_run::{PlaybookRun, Purpose};
 use crate::{Context, distribution};
 

@@ -1,14 +1,15 @@
 //! Upgrades the nodes of a cluster, one server at a time.
 
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::NodeVersion;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::reach::fleet;
+
 use crate::membership::refused;
 use crate::playbook_run::{PlaybookRun, Purpose};
-use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_core::secret::Secret;
 use crate::{Context, distribution, server};
 
 /// The version to upgrade to.

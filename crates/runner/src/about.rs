@@ -5,10 +5,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use chrono::{DateTime, Local};
-use serde_json::{Value as Json, json};
-
 use k3sup_rs_ansible::playbook::Layer;
 use k3sup_rs_ansible::template::Var;
+use serde_json::{Value as Json, json};
 
 /// Returns Ansible's `template_…` variables for the template at `path` that is written to `dest`,
 /// plus `ansible_managed` if `ansible.cfg` defines it.

@@ -53,7 +53,8 @@ impl Place {
         };
         let layout = Layout::on_host(distribution, role, facts);
         let provisioner = provisioner(distribution);
-        let node = NodeInputs { engine, vars, facts, name, role, node_ip: &node_ip, layout: &layout };
+        let node =
+            NodeInputs { engine, vars, facts, name, role, node_ip: &node_ip, layout: &layout };
         Self {
             k3s: provisioner.k3s_node(node),
             listens: provisioner.listeners(node),
@@ -89,4 +90,3 @@ impl Place {
         node_reads(self).cluster()
     }
 }
-

@@ -3,19 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Value as Json, json};
-
-use super::Run;
-use super::fleet::Fleet;
-use super::gather::lost;
-use super::login;
-use super::vars::PlayVars;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::PatternError;
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::{Layer, Play, Playbook, Text, layer, read_vars};
 use k3sup_rs_ansible::template::{ErrorKind, OMIT, Var, Vars};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
+use serde_json::{Value as Json, json};
+
+use super::fleet::Fleet;
+use super::gather::lost;
+use super::vars::PlayVars;
+use super::{Run, login};
 
 /// The name of the implicit control node host, used if the inventory has no host with this name.
 pub(super) const LOCALHOST: &str = "localhost";

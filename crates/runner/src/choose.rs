@@ -1,11 +1,11 @@
 //! Selects which tasks run, and how many hosts each `serial` wave has.
 
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Setting, WaveSize};
 use serde_json::Value as Json;
 
 use super::play::Playing;
 use super::{Options, Run};
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Setting, WaveSize};
 
 impl Run<'_> {
     /// Returns whether `step` or its template mentions the variable `word`.

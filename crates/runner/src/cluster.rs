@@ -3,23 +3,23 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value as Json, json};
-
-use super::address::Place;
-use crate::distribution::provisioner;
-use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_port, server_url};
-use super::fleet::{Fleet, FleetHost};
-use super::host::HostRun;
+use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
 use k3sup_rs_cluster::layout::{Duties, Role};
+use k3sup_rs_cluster::protocol::Observed;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{Token, TokenError};
-use k3sup_rs_cluster::protocol::Observed;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_port, server_url};
+use serde_json::{Value as Json, json};
+
+use super::address::Place;
+use super::fleet::{Fleet, FleetHost};
+use super::host::HostRun;
+use crate::distribution::provisioner;
 
 /// The variables that are unknown until the hosts have been observed.
 pub(super) const LATER: &[&str] =

@@ -1,6 +1,9 @@
 //! Records the outcome of a task for its host: registered results, facts, handler notifications,
 //! failures and the report.
 
+use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
+use k3sup_rs_ansible::playbook::program::{Caught, Program, TaskStep};
+use k3sup_rs_ansible::template::Var;
 use serde_json::{Map, Value as Json, json};
 
 use super::Run;
@@ -9,9 +12,6 @@ use super::gather::lost;
 use super::host::HostRun;
 use super::job::{Item, Job, Outcome, Stage};
 use super::play::Playing;
-use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
-use k3sup_rs_ansible::playbook::program::{Caught, Program, TaskStep};
-use k3sup_rs_ansible::template::Var;
 
 /// The modules whose facts become plain variables only.
 const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];

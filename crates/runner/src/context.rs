@@ -5,6 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use k3sup_rs_ansible::playbook::{Playbook, Setting, Text};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ssh::{RemoteError, Session};
 use parking_lot::Mutex;
 
 use super::RunSummary;
@@ -13,10 +17,6 @@ use super::fleet::FleetHost;
 use super::journal::{Ending, Journal};
 use super::library::Library;
 use super::mask::Masker;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::playbook::{Playbook, Setting, Text};
-use k3sup_rs_ssh::{RemoteError, Session};
-use k3sup_rs_ansible::template::Engine;
 
 /// Opens sessions on hosts.
 pub trait Connector: Send + Sync {

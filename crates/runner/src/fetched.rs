@@ -6,16 +6,16 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::modules::{Fetched, FetchedKind};
+use k3sup_rs_ansible::playbook::Place;
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 use sha1::Digest as _;
 
 use super::context::Context;
 use super::host::HostRun;
 use super::texts::place_here;
-use k3sup_rs_ansible::modules::{Fetched, FetchedKind};
-use k3sup_rs_ansible::playbook::Place;
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_ssh::RemoteError;
 
 /// The maximum size of one read, in bytes.
 const PART_BYTES: u32 = 4 * 1024 * 1024;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_ansible::inventory::{PatternError, select_among};
-use k3sup_rs_core::secret::Secret;
 use k3sup_rs_ansible::template::{Outside, Var, Vars};
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::secret::Secret;
 
 /// The hosts and groups of a run, and the distribution to provision on them.
 #[derive(Clone, Debug, Default)]

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use k3sup_rs_ansible::playbook::program::{Program, Step, TaskStep};
+use k3sup_rs_core::error::Failure;
 
 use super::Run;
 use super::context::Context;
@@ -18,8 +20,6 @@ use super::job::Job;
 use super::perform::{carry_out, plan_job};
 use super::play::Playing;
 use super::task::FOR_ALL;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::playbook::program::{Program, Step, TaskStep};
 
 /// A host's progress through the play.
 struct Walk {

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use super::Run;
-use super::event::{Event, Status, TaskResult};
-use super::host::HostRun;
-use super::items::turns;
-use super::job;
-use super::vars::{PlayVars, Scope};
-use k3sup_rs_cluster::fence::{FENCE, Fence};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
 use k3sup_rs_ansible::playbook::{Layer, Playbook};
+use k3sup_rs_cluster::fence::{FENCE, Fence};
+use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ssh::RemoteError;
+
+use super::event::{Event, Status, TaskResult};
+use super::host::HostRun;
+use super::items::turns;
+use super::vars::{PlayVars, Scope};
+use super::{Run, job};
 
 /// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use k3sup_rs_ansible::plan::keywords;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Var, is_safe_name};
 use serde_json::{Map, Value as Json};
 
 use super::Run;
@@ -11,10 +15,6 @@ use super::host::HostRun;
 use super::items::turns;
 use super::job::Outcome;
 use super::vars::PlayVars;
-use k3sup_rs_ansible::plan::keywords;
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Var, is_safe_name};
 
 impl Run<'_> {
     /// Adds the host or group that a task on the host at index `owner` created.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::Run;
-use super::pending;
-use super::play::Playing;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ansible::playbook::program::{Flow, Step, TaskStep};
+use k3sup_rs_core::error::Failure;
+
+use super::play::Playing;
+use super::{Run, pending};
 
 impl Run<'_> {
     /// Runs the notified handlers in order.

@@ -3,6 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use k3sup_rs_ansible::modules::World;
+use k3sup_rs_ansible::plan::{affects, is_cheap, is_of_files, moves_by_itself};
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::playbook::program::Flow;
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::protocol::{Change, Done, Facts, HostError, Observed, Read};
+use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
 use super::begin::LOCALHOST;
@@ -12,14 +20,6 @@ use super::fleet::FleetHost;
 use super::learned::Gathered;
 use super::notes::Notes;
 use super::reconnect::{Locking, Made};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_ansible::modules::World;
-use k3sup_rs_ansible::plan::{affects, is_cheap, is_of_files, moves_by_itself};
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_ansible::playbook::program::Flow;
-use k3sup_rs_cluster::protocol::{Change, Done, Facts, HostError, Observed, Read};
-use k3sup_rs_ssh::{RemoteError, Session};
-use k3sup_rs_ansible::template::Var;
 
 /// The pseudo-user that identifies the session of an earlier login, which holds the run's lock and
 /// markers.

@@ -1,16 +1,16 @@
 //! Dynamic includes. When hosts reach one, its tasks are loaded and inserted after it for those
 //! hosts.
 
+use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{From, Later, Layer, open};
+use k3sup_rs_ansible::template::Trust;
 use serde_json::{Map, Value as Json};
 
 use super::Run;
 use super::event::{Event, Status, TaskResult};
 use super::job::{Outcome, Stage};
 use super::play::Playing;
-use k3sup_rs_ansible::modules::Input;
-use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
-use k3sup_rs_ansible::playbook::{From, Later, Layer, open};
-use k3sup_rs_ansible::template::Trust;
 
 /// A group of hosts that include the same thing with the same arguments.
 struct Group {

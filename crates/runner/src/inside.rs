@@ -3,16 +3,16 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, check_arguments, layer, read_vars};
+use k3sup_rs_ansible::template::{Var, Vars, tagged_unsafe, unsafe_content};
 use serde_json::{Map, Value as Json, json};
 
 use super::context::Context;
 use super::event::Status;
 use super::job::{Outcome, Stage};
 use super::judge::judge;
-use k3sup_rs_ansible::modules::Input;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Layer, check_arguments, layer, read_vars};
-use k3sup_rs_ansible::template::{Var, Vars, tagged_unsafe, unsafe_content};
 
 /// Returns the next stage of `step` with `input`. A task that only affects the run is finished
 /// immediately.
@@ -62,7 +62,8 @@ fn included(
     let mut names = Vec::new();
     let mut take = |name: &str| -> Result<(), String> {
         let found = context.library.vars_at(name, place)?;
-        let more = read_vars(&found.file).map_err(|findings| k3sup_rs_core::yaml::report(&findings))?;
+        let more =
+            read_vars(&found.file).map_err(|findings| k3sup_rs_core::yaml::report(&findings))?;
         let path = std::path::absolute(&found.origin).unwrap_or_else(|_| (&found.origin).into());
         names.push(json!(path));
         vars.extend(more);
@@ -107,7 +108,9 @@ fn included(
 /// Tags the values in `data` as `!unsafe` one by one, so that its mappings can still be merged.
 fn with_unsafe_leaves(data: &Json) -> Json {
     match data {
-        Json::Object(map) if !map.is_empty() && !map.contains_key(k3sup_rs_core::yaml::UNSAFE_KEY) => {
+        Json::Object(map)
+            if !map.is_empty() && !map.contains_key(k3sup_rs_core::yaml::UNSAFE_KEY) =>
+        {
             Json::Object(
                 map.iter().map(|(key, item)| (key.clone(), with_unsafe_leaves(item))).collect(),
             )

@@ -1,17 +1,17 @@
 //! Validates a run before any host is contacted or anything is stored: the playbook, its templates,
 //! its host patterns and `--limit`.
 
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{Play, Playbook, Text, read_vars};
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml::{Finding, Mark, report};
 use serde_json::Value as Json;
 
 use super::begin::{LOCAL, select};
 use super::fleet::Fleet;
 use super::library::{Found, Library};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
-use k3sup_rs_ansible::playbook::{Play, Playbook, Text, read_vars};
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_core::yaml::{Finding, Mark, report};
 
 /// Checks everything that a run of `playbook` on `fleet` would read on the control node.
 ///
@@ -50,8 +50,8 @@ pub(super) fn read(
     name: &str,
 ) -> Result<(Found, Playbook), Failure> {
     let found = crate::distribution::playbook(library, distribution, name)?;
-    let playbook =
-        k3sup_rs_ansible::playbook::parse(&found.file, library).map_err(|findings| bad(report(&findings)))?;
+    let playbook = k3sup_rs_ansible::playbook::parse(&found.file, library)
+        .map_err(|findings| bad(report(&findings)))?;
     Ok((found, playbook))
 }
 

@@ -1,13 +1,13 @@
 //! Expands a loop into items, each with its variables and its label in the report.
 
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, Loop};
+use k3sup_rs_ansible::template::{Evaluated, TemplateError, Trust, Var, Vars};
+use k3sup_rs_core::secret::MASK;
 use serde_json::{Map, Value as Json, json};
 
 use super::context::Context;
 use super::job::Outcome;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Layer, Loop};
-use k3sup_rs_core::secret::MASK;
-use k3sup_rs_ansible::template::{Evaluated, TemplateError, Trust, Var, Vars};
 
 /// One iteration of a loop. A task without a loop has a single iteration that sets no variables.
 #[derive(Clone, Debug, Default)]

@@ -3,26 +3,25 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::plan;
+use k3sup_rs_ansible::plan::{PlannedTask, keywords};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Layer, Text};
+use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_core::secret::MASK;
+use k3sup_rs_core::yaml::Mark;
+use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 
 use super::cluster::ClusterState;
 use super::context::Context;
 use super::event::Status;
 use super::host::HostRun;
-use super::inside;
 use super::items::{Turn, turns};
-use super::supply;
 use super::vars::Scope;
-use k3sup_rs_ansible::modules::Input;
-use k3sup_rs_ansible::plan;
-use k3sup_rs_ansible::plan::{PlannedTask, keywords};
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Layer, Text};
-use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_ssh::RemoteError;
-use k3sup_rs_core::secret::MASK;
-use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
-use k3sup_rs_core::yaml::Mark;
+use super::{inside, supply};
 
 /// A task for one host, or the subset of its items that run on the same host as the same user.
 pub(super) struct Job {

@@ -10,12 +10,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use k3sup_rs_core::error::ExitCode;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use super::RunSummary;
 use super::event::{Event, EventSink};
-use k3sup_rs_core::error::ExitCode;
 
 /// The first line of a journal, which identifies the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,10 @@ impl Journal {
             return;
         }
         if let Err(error) = self.append(said) {
-            tracing::warn!("cannot write the journal {}, so later events are not recorded: {error}", self.path.display());
+            tracing::warn!(
+                "cannot write the journal {}, so later events are not recorded: {error}",
+                self.path.display()
+            );
             self.failed = true;
         }
     }

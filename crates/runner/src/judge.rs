@@ -1,13 +1,13 @@
 //! Applies `changed_when` and `failed_when`, with which a playbook overrides a task's result.
 
+use k3sup_rs_ansible::playbook::Text;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Var, Vars};
 use serde_json::Value as Json;
 
 use super::context::Context;
 use super::event::Status;
 use super::job::Outcome;
-use k3sup_rs_ansible::playbook::Text;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Var, Vars};
 
 /// Returns `outcome` as overridden by the task's conditions.
 pub(super) fn judge(

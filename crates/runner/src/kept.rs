@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
+use k3sup_rs_cluster::layout::Role;
 use serde_json::{Value as Json, json};
 
 use super::cluster::{AFTER_FACTS, ClusterState};
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
-use k3sup_rs_cluster::layout::Role;
 use crate::distribution::server_keys;
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 
 /// A copy-on-write value: it is cloned if it is modified while shared.
 #[derive(Debug, Default)]

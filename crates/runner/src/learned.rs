@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::plan::is_restricted_variable;
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::protocol::{HostError, Observed, Read};
+use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
 use super::context::Context;
 use super::host::HostRun;
-use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::plan::is_restricted_variable;
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_cluster::protocol::{HostError, Observed, Read};
-use k3sup_rs_ssh::RemoteError;
-use k3sup_rs_ansible::template::Var;
 
 /// The facts gathered from a host.
 #[derive(Debug, Default)]

@@ -76,36 +76,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Instant;
 
-use futures::future::LocalBoxFuture;
-use parking_lot::Mutex;
-use serde_json::{Value as Json, json};
-
+pub use address::Place;
 use begin::LOCALHOST;
 use cluster::ClusterState;
-use context::{Context, Sinks};
-use event::{Event, EventSink};
-use host::HostRun;
-use kept::{Held, Kept};
-use lock::Lock;
-
-pub use address::Place;
 pub use context::{Connector, Options, PlayDefaults};
+use context::{Context, Sinks};
+pub use distribution::k3s_versions;
+use event::{Event, EventSink};
 pub use fleet::{Fleet, FleetHost};
+use futures::future::LocalBoxFuture;
+use host::HostRun;
 pub use inspect::inspect;
 pub use journal::{Beginning, Ending, Journal};
-pub use distribution::k3s_versions;
-pub use library::{Found, Library, Shared};
-pub use listing::{ListedPlay, ListedTask, list};
-pub use lock::VerbLock;
-pub use preflight::{Purpose, examine};
-pub use preview::{Preview, Wish, preview};
-
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::safety::Rule;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
 use k3sup_rs_ansible::playbook::{Inherited, Layer, Playbook, Setting};
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::safety::Rule;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use kept::{Held, Kept};
+pub use library::{Found, Library, Shared};
+pub use listing::{ListedPlay, ListedTask, list};
+use lock::Lock;
+pub use lock::VerbLock;
+use parking_lot::Mutex;
+pub use preflight::{Purpose, examine};
+pub use preview::{Preview, Wish, preview};
+use serde_json::{Value as Json, json};
 
 /// The Ansible version whose playbook semantics are implemented.
 const ANSIBLE_VERSION: &str = "2.19.0";
@@ -327,7 +324,8 @@ impl<'a> Run<'a> {
         }
         self.read_ahead(playbook);
         self.note_becoming(playbook)?;
-        self.installs = self.provisioner().release_variable().is_some_and(|name| self.speaks(playbook, name));
+        self.installs =
+            self.provisioner().release_variable().is_some_and(|name| self.speaks(playbook, name));
         self.gather(playbook).await?;
         self.refuse_differing_settings()?;
         if !self.context.options.past_fence {

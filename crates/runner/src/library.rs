@@ -4,12 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::distribution::{embedded_files, playbook_names};
+use k3sup_rs_ansible::playbook::{Layer, Place, Source as _, SourceFile, layer, read_vars};
+use k3sup_rs_ansible::template::is_safe_name;
+
 use super::local::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::texts::{home, read, shown, source_file};
-use k3sup_rs_ansible::playbook::{Layer, Place, Source as _, SourceFile, layer, read_vars};
-use k3sup_rs_ansible::template::is_safe_name;
+use crate::distribution::{embedded_files, playbook_names};
 
 /// A source of playbooks and templates.
 #[derive(Clone, Debug)]

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use k3sup_rs_ansible::playbook::program::Program;
+use k3sup_rs_ansible::playbook::{Play, layer};
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
 use super::begin::select;
 use super::inspect::{inspect, limited, read};
 use super::{Fleet, Library, Options};
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::playbook::program::Program;
-use k3sup_rs_ansible::playbook::{Play, layer};
-use k3sup_rs_ansible::template::{Engine, Vars};
 
 /// A play as a run would execute it.
 #[derive(Debug, Serialize)]

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use parking_lot::Mutex;
-
 use k3sup_rs_ansible::modules::LocalFile;
+use parking_lot::Mutex;
 
 /// The cache slot for a large file, filled once it has been hashed.
 type Hashed = Arc<Mutex<Option<LocalFile>>>;

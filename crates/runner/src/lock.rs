@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
 use super::context::Context;
 use super::host::HostRun;
 use super::notes::{HOLDER_BYTES_MAX, LOCK};
 use super::operator::owner;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 
 /// The lifetime of a lock that is no longer renewed, in milliseconds. It exceeds the longest step,
 /// which is a start that waits for a quorum.

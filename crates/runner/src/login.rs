@@ -1,16 +1,16 @@
 //! Applies a playbook's connection settings: `remote_user`, `port`, `become`, and connection
 //! variables from plays, tasks and `set_fact`.
 
-use serde_json::Value as Json;
-
-use super::Run;
-use super::fleet::FleetHost;
-use super::vars::PlayVars;
 use k3sup_rs_ansible::inventory::CONNECTION_VARIABLES;
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Inherited, Layer, Play};
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
+use serde_json::Value as Json;
+
+use super::Run;
+use super::fleet::FleetHost;
+use super::vars::PlayVars;
 
 impl Run<'_> {
     /// Switches the hosts at the indices `places` to the connection settings of `play`.

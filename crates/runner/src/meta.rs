@@ -1,12 +1,12 @@
 //! Implements `meta` tasks, which control the run itself.
 
+use k3sup_rs_ansible::playbook::Layer;
+use k3sup_rs_ansible::playbook::program::{Flow, Program, TaskStep};
+use k3sup_rs_core::error::Failure;
 use serde_json::Value as Json;
 
 use super::Run;
 use super::play::Playing;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_ansible::playbook::program::{Flow, Program, TaskStep};
 
 impl Run<'_> {
     /// Performs the action of `step` on the hosts whose conditions hold.
@@ -23,7 +23,11 @@ impl Run<'_> {
         let holds = |place: &usize| {
             let Some(host) = self.hosts.get(*place) else { return false };
             let vars = scope.step(host, step, &Layer::new(), Layer::new());
-            let held = k3sup_rs_ansible::plan::conditions(&self.context.engine, &step.inherited.when, &vars);
+            let held = k3sup_rs_ansible::plan::conditions(
+                &self.context.engine,
+                &step.inherited.when,
+                &vars,
+            );
             matches!(held, Ok(None))
         };
         let chosen: Vec<usize> = places.into_iter().filter(holds).collect();

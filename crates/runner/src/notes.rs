@@ -1,9 +1,10 @@
 //! The state that a run stores on a host for other runs: the operation lock and the markers of
 //! pending handlers.
 
+use k3sup_rs_cluster::protocol::{LockHolder, Observed, Read};
+
 use super::context::Context;
 use super::host::HostRun;
-use k3sup_rs_cluster::protocol::{LockHolder, Observed, Read};
 
 /// The path of root's lock, relative to the host's root directory.
 pub(super) const LOCK: &str = "/run/k3sup-rs/lock";

@@ -4,17 +4,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value as Json, json};
-
-use super::Run;
-use crate::distribution::provisioner;
-use k3sup_rs_distribution::FirewallNeeds;
-use k3sup_rs_distribution::settings::said_address;
-use super::vars::PlayVars;
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::checks::{Need, Wiring};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_distribution::FirewallNeeds;
+use k3sup_rs_distribution::settings::said_address;
+use serde_json::{Map, Value as Json, json};
+
+use super::Run;
+use super::vars::PlayVars;
+use crate::distribution::provisioner;
 
 /// Returns whether the run manages the host's firewall.
 pub(super) fn opens(engine: &Engine, vars: &Vars) -> bool {
@@ -118,7 +118,8 @@ impl<'a> Own<'a> {
             ));
         }
         let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
-        let FirewallNeeds { ports: more, networks } = provisioner(distribution).firewall_needs(&setting)?;
+        let FirewallNeeds { ports: more, networks } =
+            provisioner(distribution).firewall_needs(&setting)?;
         Ok(Self { name, role, port, more, open, networks })
     }
 

@@ -1,13 +1,13 @@
 //! Makes pending handlers survive a run that dies. Each one is a marker file on the host, created
 //! in the same request as the change that notified it and removed once the handler has run.
 
+use k3sup_rs_ansible::playbook::program::Program;
+use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_ssh::RemoteError;
 use sha2::{Digest, Sha256};
 
 use super::context::Context;
 use super::host::HostRun;
-use k3sup_rs_ansible::playbook::program::Program;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
-use k3sup_rs_ssh::RemoteError;
 
 fn path(host: &HostRun, name: &str) -> String {
     format!("{}/{}", host.notes.directory, file_name(host, name))
@@ -44,7 +44,10 @@ pub(super) async fn owe(
     }
     let answers = host.insist(context, writer.as_deref(), changes).await?;
     if let Some(error) = answers.into_iter().find_map(Result::err) {
-        context.warn(format!("{}: cannot create the marker for a pending handler: {error}", host.name()));
+        context.warn(format!(
+            "{}: cannot create the marker for a pending handler: {error}",
+            host.name()
+        ));
     }
     Ok(Vec::new())
 }
@@ -106,7 +109,10 @@ pub(super) async fn settle(context: &Context<'_>, host: &mut HostRun) -> Result<
     let user = host.writes_as();
     let answers = host.insist(context, user.as_deref(), changes).await?;
     if let Some(error) = answers.into_iter().find_map(Result::err) {
-        context.warn(format!("{}: cannot remove the marker for a pending handler: {error}", host.name()));
+        context.warn(format!(
+            "{}: cannot remove the marker for a pending handler: {error}",
+            host.name()
+        ));
     }
     Ok(())
 }

@@ -2,6 +2,14 @@
 
 use std::time::Duration;
 
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::modules::{Input, ModulePlan, PlanError, Until, World, in_background};
+use k3sup_rs_ansible::plan::{PlannedTask, affects, conditions, is_restricted_variable};
+use k3sup_rs_ansible::playbook::Text;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::protocol::{Change, Done, HostError, HostErrorKind};
+use k3sup_rs_ssh::RemoteError;
 use serde_json::{Value as Json, json};
 
 use super::context::Context;
@@ -13,14 +21,6 @@ use super::judge::{judge, known};
 use super::pending;
 use super::reconnect::{Made, done_before, left_of, not_again};
 use super::wait::{node_service, pause, service_log, wait_for};
-use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::modules::{Input, ModulePlan, PlanError, Until, World, in_background};
-use k3sup_rs_ansible::plan::{PlannedTask, affects, conditions, is_restricted_variable};
-use k3sup_rs_ansible::playbook::Text;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, Done, HostError, HostErrorKind};
-use k3sup_rs_ssh::RemoteError;
-use k3sup_rs_ansible::template::Var;
 
 /// The maximum number of times that a module may request more observations before producing a plan.
 const ASK_TIMES_MAX: usize = 8;
@@ -435,7 +435,8 @@ pub(super) fn outcome_of(planned: &PlannedTask, changed: bool) -> Outcome {
         ..Outcome::default()
     };
     outcome.result.insert("changed".to_owned(), changed.into());
-    let diffs: Vec<String> = plan.diffs.iter().map(k3sup_rs_ansible::modules::Diff::unified).collect();
+    let diffs: Vec<String> =
+        plan.diffs.iter().map(k3sup_rs_ansible::modules::Diff::unified).collect();
     outcome.diff = (!diffs.is_empty()).then(|| diffs.concat());
     if let Some(why) = &plan.failed {
         outcome.status = Status::Failed;

@@ -4,16 +4,15 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-
-use super::Run;
-use super::event::{Event, Status, TaskResult};
-use super::pending;
-use super::vars::{PlayVars, Scope};
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::{Flow, Program, Step};
 use k3sup_rs_ansible::playbook::{Opened, Order, Play};
 use k3sup_rs_ansible::template::Vars;
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::event::{Event, Status, TaskResult};
+use super::vars::{PlayVars, Scope};
+use super::{Run, pending};
 
 /// The overall outcome of a play.
 pub(super) enum PlayEnd {

@@ -5,19 +5,19 @@
 //! requests. The slow checks (every host-to-host port, and disk speed) run only on new hosts that
 //! have no data yet.
 
-use super::Job;
-use super::Run;
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::checks;
+use k3sup_rs_cluster::checks::{Check, Finding, Scene, Severity};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::Observed;
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_core::error::Failure;
+
 use super::address::Place;
 use super::event::{Event, EventSink};
 use super::host::HostRun;
 use super::survey::Depth;
-use k3sup_rs_cluster::checks;
-use k3sup_rs_cluster::checks::{Check, Finding, Scene, Severity};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_cluster::protocol::Observed;
+use super::{Job, Run};
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

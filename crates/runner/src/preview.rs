@@ -6,6 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, json};
 
 use super::cluster::ClusterState;
@@ -15,11 +20,6 @@ use super::kept::{Held, Kept};
 use super::library::Library;
 use super::mask::Masker;
 use super::vars::{PlayVars, Scope};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::{Engine, Var};
 
 /// A request to preview a template.
 #[derive(Clone, Debug)]

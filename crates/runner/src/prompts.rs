@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_ansible::playbook::{Layer, Play, Playbook, Prompt, layer};
+use k3sup_rs_ansible::template::{Var, Vars, plain_text};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json, json};
 
 use super::Run;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::playbook::{Layer, Play, Playbook, Prompt, layer};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::{Var, Vars, plain_text};
 
 /// The value that Ansible uses for an unanswered prompt without a default.
 const NO_ANSWER: &str = "None";
@@ -52,7 +52,10 @@ impl Run<'_> {
         let is_typed = typed.as_ref().is_some_and(|typed| !typed.is_empty());
         if typed.is_none() && default.is_none() {
             if prompt.encrypt.is_some() {
-                return Err(bad(format!("no value was given for `{}`, which is to be hashed", prompt.name)));
+                return Err(bad(format!(
+                    "no value was given for `{}`, which is to be hashed",
+                    prompt.name
+                )));
             }
             self.context.warn(format!(
                 "cannot prompt for `{name}`: there is no terminal; set it with -e {name}=…",

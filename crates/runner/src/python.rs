@@ -10,12 +10,11 @@ use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use k3sup_rs_ansible::modules::{Archive, PythonModule};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
-
-use k3sup_rs_ansible::modules::{Archive, PythonModule};
 
 /// A script that prints the location of the `ansible` package without importing it.
 const WHERE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \

@@ -5,17 +5,22 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-
-use super::context::Connector;
-use super::fleet::{Fleet, FleetHost};
-
-use k3sup_rs_ansible::inventory::{Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory, Ssh, reached};
+use k3sup_rs_ansible::inventory::{
+    Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory,
+    Ssh, reached,
+};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_lab::LabHost;
 use k3sup_rs_ssh::config::{Me, Options, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
 use k3sup_rs_ssh::ssh::keys::AskPassphrase;
-use k3sup_rs_ssh::{Become, Binaries, ConnectOptions, Connection, Executor, Method, Progress, RemoteError, Session, SshTarget, Target};
-use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ssh::{
+    Become, Binaries, ConnectOptions, Connection, Executor, Method, Progress, RemoteError, Session,
+    SshTarget, Target,
+};
+
+use super::context::Connector;
+use super::fleet::{Fleet, FleetHost};
 
 /// A callback that receives a host's name and its connection progress.
 pub type Told = Arc<dyn Fn(&str, Progress) + Send + Sync>;

@@ -2,14 +2,15 @@
 //! to finish, reacquires the lock and repeats all observations. Partially applied changes are
 //! observed, not assumed.
 
-use super::context::Context;
-use super::event::Status;
-use super::host::HostRun;
-use super::job::Outcome;
 use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read, ServiceAction};
 use k3sup_rs_ssh::RemoteError;
+
+use super::context::Context;
+use super::event::Status;
+use super::host::HostRun;
+use super::job::Outcome;
 
 /// The number of lost connections after which a host is abandoned.
 const CUTS_MAX: u32 = 3;

@@ -1,13 +1,14 @@
 //! Implements `order: rolling`: the cluster is observed again before each wave, and the current
 //! leader goes last.
 
-use super::Run;
-use super::event::Event;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::Run;
+use super::event::Event;
 
 impl Run<'_> {
     /// Sorts the remaining hosts of a play. Before the first wave, also checks that the whole

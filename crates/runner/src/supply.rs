@@ -4,6 +4,10 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::modules::{Input, LocalTree, TreeFile, script_of};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
 use serde_json::Value as Json;
 
 use super::context::Context;
@@ -12,10 +16,6 @@ use super::inspect::is_here;
 use super::job::Outcome;
 use super::local::LocalContent;
 use super::tree;
-use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::modules::{Input, LocalTree, TreeFile, script_of};
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
 
 /// The arguments of `template` that configure the template syntax.
 const SYNTAX: [&str; 9] = [

@@ -4,6 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
+use k3sup_rs_ansible::plan;
+use k3sup_rs_ansible::plan::{Danger, keywords};
+use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
+use k3sup_rs_ansible::playbook::{Layer, Setting};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_core::error::Failure;
 
 use super::Run;
 use super::event::Event;
@@ -11,14 +19,6 @@ use super::job::{Desk, Job};
 use super::perform::{carry_out, foretell, plan_job};
 use super::play::Playing;
 use super::vars::{PlayVars, Scope};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::safety::SafetyFinding;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::plan;
-use k3sup_rs_ansible::plan::{Danger, keywords};
-use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
-use k3sup_rs_ansible::playbook::{Layer, Setting};
-use k3sup_rs_cluster::protocol::Change;
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
 pub(super) const FOR_ALL: [&str; 2] = ["add_host", "pause"];

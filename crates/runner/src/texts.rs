@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::library::Library;
-use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_ansible::playbook::{Place, Source, SourceFile};
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
+
+use super::library::Library;
 
 impl Source for Library {
     fn file(&self, path: &str) -> Result<SourceFile, String> {

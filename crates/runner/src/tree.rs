@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use k3sup_rs_ansible::modules::{LocalContent as Content, LocalTree, TreeFile};
 
 use super::library::Library;
 use super::local::LocalContent;
-use k3sup_rs_ansible::modules::{LocalContent as Content, LocalTree, TreeFile};
 
 /// Returns the permission bits of `path`, if it exists.
 pub(super) fn mode_of(path: &Path) -> Option<u32> {

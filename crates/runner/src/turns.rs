@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::{Change, ServiceAction};
+use k3sup_rs_core::error::Failure;
+
 use super::Run;
 use super::job::Job;
 use super::wait::pause;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 
 /// The time that a restarted server gets to become a healthy member again.
 const RECOVERY: Duration = Duration::from_secs(120);

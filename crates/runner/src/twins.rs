@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::Change;
+
 use super::Run;
 use super::host::HostRun;
 use super::inspect::is_here;
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::Change;
 
 /// The control node's machine ID, which is available before any facts are gathered.
 static HERE: LazyLock<String> = LazyLock::new(|| {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::{Map, Value as Json, json};
-
-use super::host::HostRun;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Layer, layer};
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
+use serde_json::{Map, Value as Json, json};
+
+use super::host::HostRun;
 
 /// The variable sources that all hosts share at one point in the run.
 pub(super) struct Scope<'a> {

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use k3sup_rs_ansible::modules::{Until, Wait};
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_distribution::Provisioner;
+use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
 use super::context::Context;
 use super::host::HostRun;
-use k3sup_rs_distribution::Provisioner;
 use crate::distribution::provisioner;
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_ansible::modules::{Until, Wait};
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_ssh::RemoteError;
 
 /// The interval at which a pause checks for an interruption.
 const PAUSE_LOOK: Duration = Duration::from_millis(100);

@@ -5,14 +5,14 @@
 //! prompt. sudo is given a prompt that cannot be guessed. The password is sent once: a second
 //! prompt means that it was wrong, and a third failure could lock the account.
 
+use k3sup_rs_cluster::protocol::COMMAND;
+use k3sup_rs_core::secret::Secret;
 use tokio::io::AsyncWriteExt as _;
 
 use super::RemoteError;
 use super::pipe::{Pipe, clean};
 use super::prompt::{Heard, our_line};
 use super::target::{Become, Method};
-use k3sup_rs_cluster::protocol::COMMAND;
-use k3sup_rs_core::secret::Secret;
 
 /// The privilege escalation with which the executor is started.
 #[derive(Clone, Debug)]
@@ -187,8 +187,10 @@ impl Other {
         } else if text.contains("tty") {
             format!("{program} requires a terminal, which is available only over SSH")
         } else if self.password.is_none() {
-            format!("provide a password (-K, ansible_become_password), or configure {program} not \
-                 to require one")
+            format!(
+                "provide a password (-K, ansible_become_password), or configure {program} not \
+                 to require one"
+            )
         } else {
             format!("see {program}'s configuration on the host, or log in as that user")
         };
@@ -252,7 +254,10 @@ pub(super) fn silent(
     let text = spoken(pipe, way, start);
     match way.other() {
         Some(other) if !text.is_empty() => RemoteError::Become {
-            message: format!("{} on {name} is waiting at an unexpected prompt: {text}", other.program()),
+            message: format!(
+                "{} on {name} is waiting at an unexpected prompt: {text}",
+                other.program()
+            ),
             hint: Some("only password prompts are supported".to_owned()),
         },
         _ => RemoteError::Unreachable {

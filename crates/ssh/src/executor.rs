@@ -9,13 +9,12 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use tokio::sync::OnceCell;
-
-use super::RemoteError;
-use super::elf::{self, Needs};
-use super::packed;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_executor::files::Hashes;
+use tokio::sync::OnceCell;
+
+use super::elf::{self, Needs};
+use super::{RemoteError, packed};
 
 /// The number of ELF header bytes needed to read the machine (elf(5), `e_machine`).
 const ELF_HEADER_BYTES: usize = 20;
@@ -159,7 +158,8 @@ fn read(path: &Path, hashes: &Hashes) -> io::Result<Loaded> {
 impl Loaded {
     /// Returns whether the binary has exactly this program's version.
     pub(super) fn is_this_version(&self) -> bool {
-        k3sup_rs_core::version::of_binary(&self.bytes).as_deref() == Some(k3sup_rs_core::version::own())
+        k3sup_rs_core::version::of_binary(&self.bytes).as_deref()
+            == Some(k3sup_rs_core::version::own())
     }
 }
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use k3sup_rs_executor::frame;
 use tokio::time::timeout;
 
 use super::RemoteError;
 use super::escalation::{Start, Way, explain, first_line, silent, spoken};
 use super::pipe::Pipe;
 use super::session::{FrameSession, greeting};
-use k3sup_rs_executor::frame;
 
 /// The time that a host gets to hash and start the executor. sudo may have to query a directory
 /// server.

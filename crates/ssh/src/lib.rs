@@ -25,22 +25,19 @@ mod tests;
 mod upload;
 mod wildcard;
 
-use futures::future::BoxFuture;
-
 pub use binaries::Binaries;
 use escalation::{Start, Way};
-pub use executor::Executor;
-pub use executor::hashes;
+pub use executor::{Executor, hashes};
+use futures::future::BoxFuture;
 use hostkey::{HostKeyMode, HostKeys};
+use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read};
+use k3sup_rs_lab::LabHost;
 #[cfg(test)]
 use pipe::Pipe;
 pub use target::{
     Agent, Become, ConnectOptions, Connection, Family, Method, Progress, ProgressFn, SSH_PORT,
     SshTarget, Target,
 };
-
-use k3sup_rs_lab::LabHost;
-use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read};
 
 /// An error connecting to a host or keeping the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,7 +11,6 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use etcetera::BaseStrategy as _;
-
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_executor::files::{make_private_directory, replace_private};
 

@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use k3sup_rs_cluster::protocol::{
+    Change, CommandSpec, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request,
+    Response,
+};
+use k3sup_rs_core::limits::{HOST_FRAME_BYTES_MAX, PACKAGES_TIMEOUT_MS, PARTS_IN_FLIGHT_MAX};
+use k3sup_rs_executor::frame;
+use k3sup_rs_executor::frame::FrameError;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use super::pipe::{Pipe, gone};
 use super::upload::{self, Parts, Run, Upload};
 use super::{RemoteError, Session};
-use k3sup_rs_executor::frame;
-use k3sup_rs_executor::frame::FrameError;
-use k3sup_rs_core::limits::{HOST_FRAME_BYTES_MAX, PACKAGES_TIMEOUT_MS, PARTS_IN_FLIGHT_MAX};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response};
 
 /// The time allowed for a response in addition to its instructions' own timeouts, to cover transfer
 /// and disk I/O.
@@ -384,9 +387,9 @@ fn change_time(change: &Change) -> Duration {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use k3sup_rs_cluster::protocol::FileContent;
 
     use super::*;
-    use k3sup_rs_cluster::protocol::FileContent;
 
     fn put(length: usize) -> Change {
         Change::PutFile {

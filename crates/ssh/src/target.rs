@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_core::limits::CONNECT_TIMEOUT;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_lab::LabHost;
+
 use super::binaries::Binaries;
 use super::executor::Executor;
 use super::hostkey::{HostKeyMode, HostKeys};
 use super::ssh::hops::Hops;
 use super::ssh::keys::{AskPassphrase, KeyRing};
-use k3sup_rs_lab::LabHost;
-use k3sup_rs_core::limits::CONNECT_TIMEOUT;
-use k3sup_rs_core::secret::Secret;
 
 /// The default SSH port.
 pub const SSH_PORT: u16 = 22;

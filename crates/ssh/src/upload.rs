@@ -6,11 +6,10 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use tokio::task::JoinHandle;
-
-use k3sup_rs_executor::files::PART_ENDING;
-use k3sup_rs_core::limits::PART_BYTES_MAX;
 use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, Request};
+use k3sup_rs_core::limits::PART_BYTES_MAX;
+use k3sup_rs_executor::files::PART_ENDING;
+use tokio::task::JoinHandle;
 
 /// A group of changes that are sent together, or a single change that is sent in parts.
 pub(super) enum Run {

@@ -3,4 +3,3 @@
 pub mod raft;
 pub mod rpc;
 pub mod store;
-

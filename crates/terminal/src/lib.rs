@@ -6,4 +6,3 @@ pub mod escape;
 pub mod output;
 pub mod style;
 pub mod table;
-

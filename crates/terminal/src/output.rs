@@ -6,9 +6,9 @@ use std::io::{IsTerminal, Write};
 use std::sync::LazyLock;
 
 use indicatif::{MultiProgress, ProgressDrawTarget};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::Serialize;
 
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::escape::printable;
 
 /// Prints text to standard output, with a line end. Control characters are escaped.

@@ -4,8 +4,8 @@ use comfy_table::{
     Cell, CellAlignment, ContentArrangement, ContentLineStyle, LineStyle, Table, TableStyle,
     presets,
 };
-
 use k3sup_rs_core::error::Failure;
+
 use crate::escape::printable;
 use crate::output::line;
 

@@ -1,12 +1,12 @@
 //! `certificate check`: one table over all nodes.
 
 use clap::ValueEnum;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
 
 use super::Here;
 use crate::cli::output::{self, Format};
 use crate::cli::target::Target;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::certificate::{self, CertificateListing};
 use crate::ops::journal::now_unix_s;
 use crate::report::certificates::{Row, row, text};

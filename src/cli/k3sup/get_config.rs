@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::reach::Reach;
+
 use super::login::Login;
 use super::save::Save;
 use crate::cli::ask::Passwords;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Reach;
 
 /// Which server, and where to put it.
 #[derive(Debug, clap::Args)]

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::reach::Reach;
 use serde_json::Value as Json;
 
 use super::login::{Login, host_name};
 use super::save::Save;
 use super::{K3sArgs, Typed, up};
 use crate::cli::ask::Passwords;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::adopt;
-use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_core::secret::Secret;
 
 /// Which host, and which K3s.
 #[derive(Debug, clap::Args)]

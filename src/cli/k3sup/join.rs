@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_ansible::template::with_templates_disabled;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json};
 
 use super::login::{Login, host_name, quoted};
 use super::{K3sArgs, Typed, up};
 use crate::cli::ask::Passwords;
 use crate::cli::output;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::inventory_source::address_and_port;
 use crate::ops::{adopt, cluster_state};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::with_templates_disabled;
 
 /// Which host joins, and whom.
 #[derive(Debug, clap::Args)]

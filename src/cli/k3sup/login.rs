@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::protocol::Facts;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::reach::{Asked, Reach};
+use k3sup_rs_ssh::Session;
 use serde_json::{Map, Value as Json};
 
 use super::Typed;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::ops::server;
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_ssh::Session;
-use k3sup_rs_runner::reach::{Asked, Reach};
 
 /// This machine.
 const HERE: &str = "127.0.0.1";

@@ -12,16 +12,16 @@ mod save;
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_ansible::inventory::{Inventory, Need, Request};
+use k3sup_rs_cluster::k3s::installed::of_arguments;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::reach::{Asked, Reach};
+use login::Login;
 use serde_json::{Map, Value as Json, json};
 
 use super::playbook::RunArgs;
-use k3sup_rs_cluster::k3s::installed::of_arguments;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::{Inventory, Need, Request};
 use crate::ops::playbook_run::{PlaybookRun, Purpose};
 use crate::ops::{self, inventory_source};
-use k3sup_rs_runner::reach::{Asked, Reach};
-use login::Login;
 
 /// Settings of K3s and where it comes from, as k3sup's flags have them.
 #[derive(Clone, Debug, clap::Args)]

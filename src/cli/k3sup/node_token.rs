@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_core::error::Failure;
+
 use super::login::Login;
 use crate::cli::ask::Passwords;
 use crate::cli::output;
-use k3sup_rs_core::error::Failure;
 use crate::ops::node_token;
 
 /// Which server.

@@ -2,16 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_cluster::k3s::installed::of_arguments;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::Typed;
 use crate::cli::output;
-use k3sup_rs_cluster::k3s::installed::of_arguments;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::ops::cluster_state;
 use crate::report::checks::count;
-use k3sup_rs_core::yaml;
 
 /// Which machines, and what they become.
 #[derive(Debug, clap::Args)]

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use k3sup_rs_core::error::Failure;
+
 use crate::cli::observer::Terminal;
 use crate::cli::output;
-use k3sup_rs_core::error::Failure;
 use crate::ops::Silent;
 use crate::ops::ready::{ReadyRequest, wait};
 

@@ -2,15 +2,16 @@
 
 use std::path::PathBuf;
 
-use super::login::{Login, quoted};
-use crate::cli::output;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ansible::inventory::Inventory;
-use crate::ops::{cluster_state, kubeconfig};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_distribution::settings;
 use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
+
+use super::login::{Login, quoted};
+use crate::cli::output;
+use crate::ops::{cluster_state, kubeconfig};
 
 /// Which file, and how.
 #[derive(Clone, Debug, clap::Args)]
@@ -34,9 +35,10 @@ impl Save {
         reach: &Reach,
         login: &Login,
     ) -> Result<(), Failure> {
-        let port = inventory.servers().next().map_or(k3sup_rs_core::limits::SUPERVISOR_PORT, |server| {
-            settings::server_port(&Engine::new(), &server.vars)
-        });
+        let port =
+            inventory.servers().next().map_or(k3sup_rs_core::limits::SUPERVISOR_PORT, |server| {
+                settings::server_port(&Engine::new(), &server.vars)
+            });
         let url = settings::server_url(login.address()?, port);
         let config = kubeconfig::fetch(inventory, reach, &self.context, Some(&url)).await?;
         let path =

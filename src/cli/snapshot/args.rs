@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::snapshots::bundle::Key;
+
 use crate::cli::output::Format;
 use crate::cli::target::Target;
-use k3sup_rs_node::node::snapshots::bundle::Key;
 use crate::ops::Context;
 use crate::ops::snapshot::KeySource;
-use k3sup_rs_core::secret::Secret;
 
 /// Which cluster, and how to show what was done.
 #[derive(Debug, clap::Args)]

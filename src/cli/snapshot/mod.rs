@@ -3,16 +3,16 @@
 mod args;
 mod show;
 
+pub use args::{BundleKey, Common, Hold};
 use k3sup_rs_core::error::{ExitCode, Failure};
+pub(super) use show::event as show_event;
+
 use crate::ops::snapshot::{
     self, FetchRequest, PruneRequest, PushRequest, SaveOutcome, SaveRequest, SaveTarget,
     VerifySelection,
 };
-
 #[doc(hidden)]
 pub use crate::ops::snapshot::{SnapshotSettings, settings};
-pub use args::{BundleKey, Common, Hold};
-pub(super) use show::event as show_event;
 
 /// What to do with a cluster's snapshots.
 #[derive(Debug, clap::Subcommand)]

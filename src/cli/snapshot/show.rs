@@ -1,9 +1,9 @@
 //! Prints the events and results of snapshot operations as text or JSON.
 
+use k3sup_rs_core::error::Failure;
 use serde_json::{Value as Json, json};
 
 use crate::cli::output::{self, Format, age, bytes, render, table};
-use k3sup_rs_core::error::Failure;
 use crate::ops::journal::now_unix_s;
 use crate::ops::snapshot::{
     FetchRequest, PushOutcome, RemoveOutcome, SnapshotEvent, SnapshotList, StoredSnapshot,
@@ -138,8 +138,9 @@ fn text(found: &[StoredSnapshot], now_unix_s: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::snapshots::SnapshotView;
+
+    use super::*;
 
     fn found(place: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
         let view = SnapshotView {

@@ -3,12 +3,12 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
-
-use crate::cli::output::{self, Format};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::host::stop_signal;
+use serde::Serialize;
+
+use crate::cli::output::{self, Format};
 use crate::ops::Context;
 use crate::ops::journal::now_unix_s;
 use crate::ops::status::{Monitor, Sample};

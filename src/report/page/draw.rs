@@ -1,10 +1,11 @@
 //! The page's drawings, in SVG.
 
-use super::html::escaped;
-use super::{Outage, date};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, NodeView};
 use k3sup_rs_runner::history::{Outcome, Record};
+
+use super::html::escaped;
+use super::{Outage, date};
 
 /// Columns of the drawings' own measure.
 const WIDTH: usize = 1000;

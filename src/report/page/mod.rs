@@ -5,14 +5,14 @@ mod html;
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use html::{escaped, table};
+use k3sup_rs_cluster::view::{CertificateView, ClusterView};
+use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_runner::history::{Outcome, Record};
 use serde::Deserialize;
 
 use super::checks::count;
-use k3sup_rs_core::quorum::{quorum, survives};
-use k3sup_rs_cluster::view::{CertificateView, ClusterView};
 use crate::ops::units::{age, bytes};
-use k3sup_rs_runner::history::{Outcome, Record};
-use html::{escaped, table};
 
 /// Certificates with fewer days left than this are pointed out.
 const CERTIFICATE_WARN_DAYS: u64 = 30;

@@ -1,8 +1,9 @@
 //! What a page has, and that nothing in it is taken for markup.
 
-use super::*;
 use k3sup_rs_cluster::view::{MemberView, NodeView};
 use k3sup_rs_runner::Beginning;
+
+use super::*;
 
 fn page() -> Page {
     let node = |name: &str, roles: &[&str], ready| NodeView {

@@ -3,13 +3,13 @@
 
 mod transcript;
 
-use crate::support;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use k3sup_rs::cluster::snapshots::SnapshotFormat;
 use serde_json::Value;
 
+use crate::support;
 use crate::support::etcd::{Ctl, Etcd, clients, text};
 use crate::support::member::Alone;
 use crate::support::{Lab, wait_for};

@@ -12,20 +12,21 @@ mod ways;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::{Duration, Instant};
+
+use disk::Disk;
+use k3sup_rs::rpc::client::connect;
+use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use rustix::process::{Pid, Signal, kill_process};
+use ways::Ways;
 
 use crate::support::member::Member;
 use crate::support::seed::Random;
 use crate::support::store::Store;
 use crate::support::trio::Trio;
 use crate::support::wait_for;
-use k3sup_rs::rpc::client::connect;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
-use rustix::process::{Pid, Signal, kill_process};
-
-use disk::Disk;
-use ways::Ways;
 
 const NET: &str = "75.1";
 

@@ -2,17 +2,18 @@
 //! is what the other begins with, and all revisions, hashes, leases, users and roles are the same.
 
 mod alone;
-use crate::support;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use k3sup_rs::node::snapshots::inspect::inspect;
+
+use crate::support;
 use crate::support::etcd::{COMMAND_TIMEOUT, Ctl, Etcd, clients, text};
 use crate::support::server::Server;
 use crate::support::store::{Store, insist};
 use crate::support::trio::Trio;
 use crate::support::{BINARY, shown, wait_for};
-use k3sup_rs::node::snapshots::inspect::inspect;
 
 const OUT: &str = "98.1";
 const REAL: &str = "127.98.2.1";

@@ -53,9 +53,8 @@ impl Inventory {
         match &mut host.connection {
             Connection::Ssh(ssh) => address.clone_into(&mut ssh.address),
             Connection::Lab { address: at } => {
-                *at = address.parse().map_err(|_| {
-                    format!("{address} is not a loopback address")
-                })?;
+                *at =
+                    address.parse().map_err(|_| format!("{address} is not a loopback address"))?;
             }
             Connection::Container(container) => address.clone_into(&mut container.name),
             Connection::Local => {

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value as Json;
-
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
-use crate::template::Engine;
 use k3sup_rs_core::yaml::{Finding, Mark, did_you_mean};
+use serde_json::Value as Json;
 
 use super::connection::{Connection, IGNORED, KNOWN};
 use super::model::{Host, Inventory};
 use super::names::node_name_problem;
 use super::resolve::{ROLE_GROUPS, role_group, roles};
 use super::tree::Tree;
+use crate::template::Engine;
 
 /// The cluster name when `cluster_name` is not set.
 const CLUSTER_NAME_DEFAULT: &str = "default";
@@ -41,7 +40,8 @@ pub(super) fn product(
     if let Some((mark, text)) = common_text(inventory, "cluster_name", findings) {
         match node_name_problem(&text) {
             Some(problem) => {
-                findings.push(mark.finding(format!("`{text}` is not a valid cluster name: {problem}")));
+                findings
+                    .push(mark.finding(format!("`{text}` is not a valid cluster name: {problem}")));
             }
             // Many Kubernetes playbooks use this variable for the cluster domain: `cluster.local`.
             None if text.contains('.') => {
@@ -56,7 +56,8 @@ pub(super) fn product(
         && !text.is_empty()
     {
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-            findings.push(mark.finding("`token`: must not contain whitespace or control characters"));
+            findings
+                .push(mark.finding("`token`: must not contain whitespace or control characters"));
         }
         inventory.token = Some(Secret::new(text));
     }

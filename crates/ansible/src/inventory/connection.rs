@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use serde_json::Value as Json;
-
 use k3sup_rs_core::secret::Secret;
-use crate::template::{Engine, Vars};
+use serde_json::Value as Json;
 
 use super::names::{is_address, is_plain_word};
 use super::ssh_args::{self, SshArgs};
+use crate::template::{Engine, Vars};
 
 /// The connection type and settings of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,7 +204,10 @@ impl Reader<'_> {
         if is_plain_word(&text) {
             return Some(text);
         }
-        self.refuse(name, "it must be a single word without whitespace, quotes or shell characters");
+        self.refuse(
+            name,
+            "it must be a single word without whitespace, quotes or shell characters",
+        );
         None
     }
 
@@ -275,7 +277,9 @@ impl Reader<'_> {
         let address = self.address(&["ansible_host", "ansible_ssh_host"]);
         match address.as_deref().map(str::parse::<std::net::IpAddr>) {
             Some(Ok(address)) if address.is_loopback() => return Connection::Lab { address },
-            Some(_) => self.refuse("ansible_host", "a lab host must have an address in 127.0.0.0/8"),
+            Some(_) => {
+                self.refuse("ansible_host", "a lab host must have an address in 127.0.0.0/8")
+            }
             None => self.refuse(
                 "ansible_connection",
                 "a lab host needs a unique loopback address in `ansible_host` (such as \

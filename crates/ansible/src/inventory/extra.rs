@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value as Json;
-
 use k3sup_rs_core::secret::Secret;
-use crate::template::Var;
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Finding, Mark};
+use serde_json::Value as Json;
 
 use super::names::is_variable_name;
+use crate::template::Var;
 
 /// Variables that take precedence over all others.
 pub type ExtraVars = BTreeMap<String, Json>;

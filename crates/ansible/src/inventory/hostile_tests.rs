@@ -1,11 +1,11 @@
 //! Tests with values that are dangerous in commands, paths or terminal output.
 
+use k3sup_rs_core::yaml;
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::tests::{good, refused, value};
 use super::*;
-use k3sup_rs_core::yaml;
 
 const HOSTILE: [&str; 10] = [
     "'; touch /tmp/pwn #",

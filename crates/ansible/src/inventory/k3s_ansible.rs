@@ -87,9 +87,10 @@ fn names_a_datastore(var: &Var) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::layout::{Distribution, Role};
+
     use super::super::tests::{good, value};
     use super::*;
-    use k3sup_rs_cluster::layout::{Distribution, Role};
 
     const SAMPLE: &str = r#"k3s_cluster:
   children:

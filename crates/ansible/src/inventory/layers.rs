@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use serde_json::{Value as Json, json};
-
 use k3sup_rs_cluster::layout::Role;
-use crate::template::{Var, Vars};
 use k3sup_rs_core::yaml::{Entry, Finding, Mark};
+use serde_json::{Value as Json, json};
 
 use super::extra::{secret_variable, variable};
 use super::k3s_ansible;
 use super::resolve::{COMMAND_LINE, role_group};
 use super::source::{Source, Sources, VarsFiles};
 use super::tree::{ALL, RawHost, Tree, check_variable_names};
+use crate::template::{Var, Vars};
 
 /// A host whose variables are merged but not yet validated.
 pub(super) struct Draft {

@@ -7,10 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
-use crate::template::Outside;
-use k3sup_rs_core::vault;
-use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::{vault, yaml};
 
 use super::extra::{self, ExtraVars};
 use super::model::Inventory;
@@ -18,6 +16,7 @@ use super::resolve::Need;
 use super::source::{Source, Sources, VarsFiles};
 use super::tree::Tree;
 use super::{ini, program};
+use crate::template::Outside;
 
 /// The YAML file extensions (JSON is YAML), in the order in which variable files are looked up.
 const YAML_EXTENSIONS: [&str; 3] = ["yml", "yaml", "json"];
@@ -297,10 +296,10 @@ impl Reader {
         let mark = Mark::new(path.display().to_string(), 1, 1);
         let finding = mark.finding(format!("cannot be read: {error}"));
         self.findings.push(match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                finding.hint("specify an inventory with -i; `-i inventories/lab.yaml` is built in and \
-                     needs no file")
-            }
+            std::io::ErrorKind::NotFound => finding.hint(
+                "specify an inventory with -i; `-i inventories/lab.yaml` is built in and \
+                     needs no file",
+            ),
             _ => finding,
         });
     }
@@ -352,7 +351,8 @@ impl Reader {
             for other in paths {
                 let message = format!("is ignored because {} also exists", path.display());
                 let mark = Mark::new(other.display().to_string(), 1, 1);
-                self.warnings.push(mark.finding(message).hint("Ansible also reads only the first match"));
+                self.warnings
+                    .push(mark.finding(message).hint("Ansible also reads only the first match"));
             }
             let mut files = Vec::new();
             self.vars_files(&path, 0, &mut files);

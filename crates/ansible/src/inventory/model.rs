@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
-use crate::template::{HostVars, Outside, Var, Vars};
 use k3sup_rs_core::yaml::{Finding, Mark};
 
 use super::connection::{Become, Connection};
+use crate::template::{HostVars, Outside, Var, Vars};
 
 /// Hosts, groups and cluster-wide settings.
 #[derive(Clone, Debug)]

@@ -3,9 +3,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use regex::{Regex, RegexBuilder};
-
 use k3sup_rs_core::yaml::did_you_mean;
+use regex::{Regex, RegexBuilder};
 
 use super::model::Inventory;
 

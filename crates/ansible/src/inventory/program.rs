@@ -5,9 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use serde_json::{Map, Value as Json};
-
 use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use serde_json::{Map, Value as Json};
 
 /// Returns whether the file is a program: it is executable and is a script or an ELF binary.
 pub(super) fn is_program(path: &Path, bytes: &[u8]) -> bool {

@@ -83,7 +83,9 @@ fn numbers(first: &str, last: &str, step: usize) -> Result<Vec<String>, String> 
     let (from, to) = (number(first)?, number(last)?);
     let padded = first.len() > 1 && first.starts_with('0');
     if padded && first.len() != last.len() {
-        return Err(format!("zero-padded `{first}` and `{last}` must have the same number of digits"));
+        return Err(format!(
+            "zero-padded `{first}` and `{last}` must have the same number of digits"
+        ));
     }
     if from > to {
         return Err(format!("`{first}` comes after `{last}`"));

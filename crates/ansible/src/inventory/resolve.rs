@@ -9,11 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Value as Json, json};
-
 use k3sup_rs_cluster::layout::Role;
-use crate::template::{Engine, HostVars, Var};
 use k3sup_rs_core::yaml::Finding;
+use serde_json::{Value as Json, json};
 
 use super::check;
 use super::connection::Reader;
@@ -22,6 +20,7 @@ use super::layers::{Draft, Layers};
 use super::model::{Host, Inventory};
 use super::source::Sources;
 use super::tree::{ALL, RawHost, Tree};
+use crate::template::{Engine, HostVars, Var};
 
 /// The groups that assign each role. The first name is the one that playbooks use.
 pub(super) const ROLE_GROUPS: [(Role, [&str; 3]); 3] = [

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::template::Outside;
 use k3sup_rs_core::yaml::{Document, Finding};
 
 use super::extra::ExtraVars;
+use crate::template::Outside;
 
 /// A parsed file.
 #[derive(Clone, Debug)]

@@ -1,12 +1,12 @@
 use std::time::Duration;
 
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::report;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use crate::template::{Engine, Var};
-use k3sup_rs_core::yaml;
-use k3sup_rs_core::yaml::report;
 
 const LAB: &str = include_str!("../../inventories/lab.yaml");
 const EXAMPLE: &str = include_str!("../../inventories/example.yaml");
@@ -401,10 +401,7 @@ empty: {}
     let errors = [
         ("servrs", "no host or group matches `servrs`; did you mean `servers`?"),
         ("servers:!nope", "no host or group matches `nope`"),
-        (
-            "servers[7]",
-            "invalid pattern `servers[7]`: the subscript is out of range",
-        ),
+        ("servers[7]", "invalid pattern `servers[7]`: the subscript is out of range"),
         ("~(", "invalid pattern `~(`"),
         ("@file", "files of host names are not supported"),
     ];

@@ -103,7 +103,8 @@ impl Tree {
     fn group(&mut self, entry: &Entry) {
         let name = entry.key.to_string();
         if let Some(problem) = group_name_problem(&name) {
-            let finding = entry.key_mark.finding(format!("`{name}` is not a valid group name: {problem}"));
+            let finding =
+                entry.key_mark.finding(format!("`{name}` is not a valid group name: {problem}"));
             self.findings.push(finding);
             return;
         }

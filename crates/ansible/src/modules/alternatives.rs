@@ -116,7 +116,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         for each in &args.subcommands {
             argv.extend(["--slave", &each.link, &each.name, &each.path]);
         }
-        plan.change(run(&argv), format!("{path} is not an alternative for {name}, or has a different priority"));
+        plan.change(
+            run(&argv),
+            format!("{path} is not an alternative for {name}, or has a different priority"),
+        );
     }
     if state == State::Selected && known.path.as_deref() != Some(path) {
         let set = run(&["update-alternatives", "--set", name, path]);

@@ -1,11 +1,11 @@
 //! The `apt` module: manages packages on Debian and its derivatives.
 
+use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
 use super::package::{Asked, conclude};
 use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, path_read, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 
 /// Runs apt, updating the package lists first if the first argument is `1`. Otherwise it updates
 /// them and retries only after a failure: a new host has no lists yet, and stale lists name
@@ -193,10 +193,20 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
                 act(&mut plan, &["install"], &names, "there may be a newer version".to_owned());
             }
             State::BuildDep => {
-                act(&mut plan, &["build-dep"], &names, "build dependencies may be missing".to_owned());
+                act(
+                    &mut plan,
+                    &["build-dep"],
+                    &names,
+                    "build dependencies may be missing".to_owned(),
+                );
             }
             State::Fixed => {
-                act(&mut plan, &["--fix-broken", "install"], &names, "dependencies may be broken".to_owned());
+                act(
+                    &mut plan,
+                    &["--fix-broken", "install"],
+                    &names,
+                    "dependencies may be broken".to_owned(),
+                );
             }
             State::Absent => {
                 let left = |name: &String| {
@@ -311,10 +321,10 @@ fn is_deb_installed(world: &World, path: &str) -> Result<bool, PlanError> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
     use serde_json::{Value as Json, json};
 
     use super::super::tests::{input, plan_with};
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     fn command(args: Json) -> Option<String> {
         let said = "installed\tcurl\tamd64\t7.88.1-10\nconfig-files\tvim\tamd64\t9\n";

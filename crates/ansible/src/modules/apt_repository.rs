@@ -1,12 +1,12 @@
 //! The `apt_repository` module: manages apt's package sources.
 
+use k3sup_rs_cluster::protocol::{Change, Observed, Read};
 use serde::Deserialize;
 
 use super::args::State;
 use super::edit::{Edited, Text, file_read};
 use super::tools::run;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, Observed, Read};
 
 /// The main apt sources list.
 const SOURCES: &str = "/etc/apt/sources.list";
@@ -93,7 +93,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         return Ok(plan);
     }
     let Some((_, wanted)) = source(&args.repo).filter(|(enabled, _)| *enabled) else {
-        let why = format!("`{}` is not a valid source: expected `deb URL SUITE COMPONENT…`", args.repo);
+        let why =
+            format!("`{}` is not a valid source: expected `deb URL SUITE COMPONENT…`", args.repo);
         return Err(PlanError::failed(why));
     };
     let is = |line: &str| source(line).filter(|(_, source)| *source == wanted);

@@ -1,12 +1,12 @@
 //! Argument types that several modules share.
 
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value as Json};
 
 use super::mode::Mode;
 use super::types::{Input, ModulePlan, PlanError};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
 
 /// Lists the argument keys of a module that creates or edits files: the given keys, those of
 /// [`Attributes`], and the label keys.

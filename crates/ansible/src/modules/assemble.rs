@@ -1,6 +1,7 @@
 //! The `assemble` module: concatenates the fragments in a directory into one file, in name order.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Observed, Read};
 use serde::Deserialize;
 
 use super::args::{Attributes, file_keys};
@@ -11,7 +12,6 @@ use super::types::{
     Input, LocalContent, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain,
 };
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_cluster::protocol::{Observed, Read};
 
 pub(super) static ASSEMBLE: Spec = plain(
     "assemble",

@@ -1,12 +1,12 @@
 //! The `async_status` module, which reports the status of a background job, and the wrapper that
 //! starts such jobs.
 
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::text;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Observed, Read};
 
 /// The timeout of a status query, in milliseconds.
 const LOOK_MS: u64 = 60_000;

@@ -1,9 +1,9 @@
 //! The `authorities` module: generates the replacements for K3s's CAs in a directory on a server.
 
+use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::Change;
 
 const ARGUMENTS: &[&str] = &["path", "data_dir"];
 

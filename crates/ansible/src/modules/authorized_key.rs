@@ -1,14 +1,13 @@
 //! The `authorized_key` module: manages the SSH keys that may log in as a user.
 
+use k3sup_rs_cluster::protocol::{Change, HttpRequest, Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::State;
-use super::args::text as argument;
+use super::args::{State, text as argument};
 use super::edit::{Edited, Text, close, lines};
 use super::paths::parent;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, HttpRequest, Observed, Read};
 
 /// Key type prefixes, which mark the end of the options in a line (sshd(8)).
 const KINDS: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];

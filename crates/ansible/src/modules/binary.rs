@@ -1,5 +1,7 @@
 //! The `binary` module: installs this program on the host by copying the pushed executor.
 
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::rolling::skew;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -7,8 +9,6 @@ use super::args::{Attributes, text};
 use super::content::{self, Content, Wanted};
 use super::mode::Mode;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
-use k3sup_rs_cluster::rolling::skew;
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
 
 /// The timeout for querying a binary's version, in milliseconds.
 const VERSION_TIMEOUT_MS: u64 = 10_000;

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use bytes::{BufMut as _, Bytes, BytesMut};
+use k3sup_rs_cluster::protocol::Observed;
 use serde::Deserialize;
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
@@ -11,7 +12,6 @@ use sha2::{Digest as _, Sha256};
 use super::edit::file_read;
 use super::paths::file_name;
 use super::types::{Input, LocalContent, PlanError, World, odd};
-use k3sup_rs_cluster::protocol::Observed;
 use crate::template::{json_text, plain_text};
 
 /// The length of a base64 line in a MIME message (RFC 2045).

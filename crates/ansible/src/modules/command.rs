@@ -2,13 +2,13 @@
 //! that always report "changed", unless `creates`, `removes` or `changed_when` overrides that.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Output, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::text;
 use super::times;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Output, Read};
 use crate::template::plain_text;
 
 /// The default `timeout` in seconds (one day), after which a command is killed.

@@ -2,13 +2,15 @@
 //! that edit text files.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{
+    Change, FileContent, Observed, PathFacts, PathKind, Read, SecretText,
+};
+use k3sup_rs_core::secret::Secret;
 use sha1::Digest as _;
 
 use super::args::Attributes;
 use super::diff::{Diff, Side};
 use super::types::{Input, LocalFile, ModulePlan, PlanError, World, odd};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read, SecretText};
-use k3sup_rs_core::secret::Secret;
 
 /// The maximum size of a file that is read for a diff, in bytes.
 const DIFF_BYTES_MAX: u64 = 128 * 1024;
@@ -179,5 +181,7 @@ pub(super) fn validator(text: Option<&str>) -> Result<Vec<String>, PlanError> {
     if words.iter().any(|word| word.contains("%s")) {
         return Ok(words);
     }
-    Err(PlanError::failed("argument `validate` must contain %s, the placeholder for the file to validate"))
+    Err(PlanError::failed(
+        "argument `validate` must contain %s, the placeholder for the file to validate",
+    ))
 }

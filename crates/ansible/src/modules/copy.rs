@@ -1,6 +1,7 @@
 //! The `copy` and `template` modules: create files and directories with a given content.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -10,7 +11,6 @@ use super::mode::Mode;
 use super::paths::file_name;
 use super::tree::{self, Source, Tree};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
-use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
 use crate::template::plain_text;
 
 pub(super) static COPY: Spec = plain(
@@ -118,7 +118,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         (Some(content), ..) => local(Bytes::from(plain_text(content)), secret),
         (None, Some(bytes), _) => local(bytes.clone(), secret),
         (None, None, Some(file)) => Content::Local(file.clone()),
-        (None, None, None) => return Err(PlanError::failed("either `content` or `src` is required")),
+        (None, None, None) => {
+            return Err(PlanError::failed("either `content` or `src` is required"));
+        }
     };
     let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
     one(input, world, args, &dest, name, content, mode_new)

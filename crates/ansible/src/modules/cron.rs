@@ -1,13 +1,13 @@
 //! The `cron` module: manages a job in a user's crontab or in a separate cron file.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
 use super::args::State;
 use super::edit::{Edited, Text};
 use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 
 /// The prefix of the comment line that names the job below it.
 const MARK: &str = "#Ansible: ";
@@ -98,10 +98,14 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         return Err(PlanError::failed("`job` is missing"));
     }
     if present && args.cron_file.is_some() && args.user.is_none() {
-        return Err(PlanError::failed("`cron_file` requires `user`, the user that the job runs as"));
+        return Err(PlanError::failed(
+            "`cron_file` requires `user`, the user that the job runs as",
+        ));
     }
     if args.special_time.is_some() && args.times().iter().any(|time| *time != "*") {
-        return Err(PlanError::failed("`special_time` and the other time fields are mutually exclusive"));
+        return Err(PlanError::failed(
+            "`special_time` and the other time fields are mutually exclusive",
+        ));
     }
     let mut plan = if let Some(file) = &args.cron_file {
         let path = if file.starts_with('/') { file.clone() } else { format!("/etc/cron.d/{file}") };
@@ -198,7 +202,12 @@ fn variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), S
                 (None, Some(other)) => find(lines, other),
                 (None, None) => Some(0),
             };
-            lines.insert(place.ok_or("the variable named by `insertafter` or `insertbefore` does not exist")?, new);
+            lines.insert(
+                place.ok_or(
+                    "the variable named by `insertafter` or `insertbefore` does not exist",
+                )?,
+                new,
+            );
         }
     }
     Ok(())

@@ -1,9 +1,8 @@
 //! Human-readable diffs of file changes.
 
+use k3sup_rs_core::secret::MASK;
 use serde::Serialize;
 use similar::TextDiff;
-
-use k3sup_rs_core::secret::MASK;
 
 /// A file before and after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -1,11 +1,11 @@
 //! The `dnf` and `yum` modules: manage packages on RHEL, Fedora and their derivatives.
 
+use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
 use super::package::{Asked, State, conclude};
 use super::tools::{ask, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 
 /// Runs `dnf`, or `yum` if `dnf` is not installed.
 const SCRIPT: &str = r#"exec "$(command -v dnf || command -v yum || echo dnf)" "$@""#;
@@ -151,7 +151,12 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             let missing: Vec<&str> = names.iter().copied().filter(|name| !is_there(name)).collect();
             if !missing.is_empty() {
                 if asked.update_cache {
-                    act(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
+                    act(
+                        &mut plan,
+                        "makecache",
+                        &[],
+                        "the package lists may be outdated".to_owned(),
+                    );
                 }
                 let reason = format!("{} is not installed", missing.join(", "));
                 let verb = if args.update_only { "upgrade" } else { "install" };
@@ -186,7 +191,12 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
                 act(&mut plan, "remove", &there, format!("{} is installed", there.join(", ")));
             }
             if args.autoremove {
-                act(&mut plan, "autoremove", &[], "some packages may no longer be needed".to_owned());
+                act(
+                    &mut plan,
+                    "autoremove",
+                    &[],
+                    "some packages may no longer be needed".to_owned(),
+                );
             }
         }
     }
@@ -212,10 +222,10 @@ fn installed(world: &World, names: &[&str]) -> Result<Vec<String>, PlanError> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
     use serde_json::{Value as Json, json};
 
     use super::super::tests::{input, plan_with};
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     fn commands(args: Json) -> Vec<String> {
         let said = "curl-7.76.1-26.el9.x86_64\nno package provides vim\n";

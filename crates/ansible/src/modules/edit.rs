@@ -2,6 +2,8 @@
 //! replace it atomically.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, Observed, PathKind, Read};
+use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -9,8 +11,6 @@ use super::args::{Attributes, State, text};
 use super::content::{self, Content, Wanted, validator};
 use super::paths::parent;
 use super::types::{Input, ModulePlan, PlanError, World, odd, path_read};
-use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
-use k3sup_rs_cluster::protocol::{Change, Observed, PathKind, Read};
 
 /// The arguments common to all modules that edit a text file.
 #[derive(Deserialize)]

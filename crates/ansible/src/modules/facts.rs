@@ -5,9 +5,8 @@ mod files;
 use std::net::{IpAddr, Ipv4Addr};
 
 use chrono::{DateTime, FixedOffset, Utc};
-use serde_json::{Map, Value as Json, json};
-
 use k3sup_rs_cluster::protocol::{Facts, Machine, Nic, NicAddress};
+use serde_json::{Map, Value as Json, json};
 
 /// Converts `facts` to variables. Data from a host is untrusted: strings are sanitized and invalid
 /// addresses are dropped.

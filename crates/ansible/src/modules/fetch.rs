@@ -1,5 +1,6 @@
 //! The `fetch` module: copies a file from the host to the control node.
 
+use k3sup_rs_cluster::protocol::{PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -8,7 +9,6 @@ use super::paths::{file_name, stays_below};
 use super::types::{
     Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, path_read, plain,
 };
-use k3sup_rs_cluster::protocol::{PathKind, Read};
 
 pub(super) static FETCH: Spec = plain(
     "fetch",
@@ -73,10 +73,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::Observed;
     use serde_json::json;
 
     use super::super::tests::{file_facts, input, plan_with};
-    use k3sup_rs_cluster::protocol::Observed;
 
     #[test]
     fn a_fetched_file_stays_below_dest() {

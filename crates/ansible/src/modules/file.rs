@@ -1,5 +1,6 @@
 //! The `file` module: manages directories, links and attributes, and removes paths.
 
+use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -8,7 +9,6 @@ use super::diff::{Diff, Side};
 use super::paths::{file_name, parent, without_parents};
 use super::times::seconds;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
-use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read};
 
 pub(super) static FILE: Spec = plain(
     "file",
@@ -229,7 +229,8 @@ fn link(
         None => format!("{path} does not exist"),
         Some(found) if found.kind != PathKind::Link => {
             if !args.force {
-                let why = format!("{path} exists and is not a link; set `force: true` to replace it");
+                let why =
+                    format!("{path} exists and is not a link; set `force: true` to replace it");
                 return Err(PlanError::failed(why));
             }
             if found.kind == PathKind::Directory && world.tree(path, false)?.len() > 1 {

@@ -1,5 +1,6 @@
 //! The `find` module: finds files by name, age, size and content.
 
+use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -12,7 +13,6 @@ use super::stat::described;
 use super::tree::DEPTH_MAX;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
 
 pub(super) static FIND: Spec = plain(
     "find",
@@ -278,9 +278,11 @@ fn amount(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
     let number = if unit.is_some() { text.get(..text.len() - 1) } else { Some(text.as_str()) };
     let number: Option<i64> = number.and_then(|number| number.parse().ok());
     let factor = unit.and_then(|unit| each.get(unit)).copied().unwrap_or(1);
-    number
-        .and_then(|number| number.checked_mul(factor))
-        .ok_or_else(|| PlanError::failed(format!("`{text}` is not a number with an optional unit (one of {units})")))
+    number.and_then(|number| number.checked_mul(factor)).ok_or_else(|| {
+        PlanError::failed(format!(
+            "`{text}` is not a number with an optional unit (one of {units})"
+        ))
+    })
 }
 
 /// Converts a shell glob to a regular expression that matches a whole name.

@@ -82,7 +82,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if let Some((_, Some(port), _)) = things.iter().find(|(name, ..)| *name == "port")
         && !port.contains('/')
     {
-        return Err(PlanError::failed(format!("`port` must include a protocol, such as {port}/tcp")));
+        return Err(PlanError::failed(format!(
+            "`port` must include a protocol, such as {port}/tcp"
+        )));
     }
     let mut plan = ModulePlan::default();
     let zone = args.zone.as_ref().map(|zone| format!("--zone={zone}"));
@@ -142,10 +144,10 @@ fn zones(world: &World, mut plan: ModulePlan, args: &Args) -> Result<ModulePlan,
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     #[test]
     fn a_port_is_opened_now_and_for_good_where_it_is_closed() {

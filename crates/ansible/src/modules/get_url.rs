@@ -1,5 +1,6 @@
 //! The `get_url` module: downloads a file to the host.
 
+use k3sup_rs_cluster::protocol::{Change, Done, Observed, PathKind, Read, Save};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -8,7 +9,6 @@ use super::http::{Connection, http_date, http_keys};
 use super::paths::file_name;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
 use super::uri::say_answer;
-use k3sup_rs_cluster::protocol::{Change, Done, Observed, PathKind, Read, Save};
 
 /// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 10;

@@ -1,11 +1,11 @@
 //! The `getent` module: returns entries of the host's databases as facts.
 
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::tools::{ask, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use k3sup_rs_cluster::protocol::Read;
 
 pub(super) static GETENT: Spec = plain(
     "getent",
@@ -60,7 +60,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         2 => return Err(PlanError::failed(format!("{} has no `{key}`", args.database))),
         _ => {
             let why = text(&output.stderr);
-            return Err(PlanError::failed(format!("cannot query the {} database: {why}", args.database)));
+            return Err(PlanError::failed(format!(
+                "cannot query the {} database: {why}",
+                args.database
+            )));
         }
     }
     let mut plan = ModulePlan::default();

@@ -1,11 +1,11 @@
 //! The `git` module: checks out a version of a repository, using the host's git.
 
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::tools::{outputs, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done};
 
 /// The checkout script. Its arguments are the repository, directory, version, remote name and
 /// depth, then a flag (`1` for on) for each of clone, update, force, submodules, bare and single

@@ -1,12 +1,12 @@
 //! The `group` module: manages a user group.
 
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, text};
 use super::tools::{ask, run};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use k3sup_rs_cluster::protocol::Read;
 
 pub(super) static GROUP: Spec = plain(
     "group",

@@ -1,13 +1,13 @@
 //! The `hostname` and `timezone` modules: set the host name and the time zone.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::edit::file_read;
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 
 /// The file with the static host name, which is applied at boot.
 const STATIC: &str = "/etc/hostname";
@@ -104,7 +104,9 @@ fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if let Some(name) = &args.name {
         let zone = format!("/usr/share/zoneinfo/{name}");
         if world.path(&zone, false)?.is_none() {
-            return Err(PlanError::failed(format!("the time zone {name} does not exist on the host")));
+            return Err(PlanError::failed(format!(
+                "the time zone {name} does not exist on the host"
+            )));
         }
         let link = world.path("/etc/localtime", false)?.and_then(|facts| facts.target.as_deref());
         let now = link.and_then(|link| link.split_once("zoneinfo/")).map_or("", |(_, now)| now);
@@ -121,7 +123,10 @@ fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
         let written = line(world, "/etc/timezone")?;
         if !written.is_empty() && written != *name {
-            plan.change(put("/etc/timezone", format!("{name}\n")), format!("/etc/timezone contains {written}"));
+            plan.change(
+                put("/etc/timezone", format!("{name}\n")),
+                format!("/etc/timezone contains {written}"),
+            );
         }
     }
     if let Some(clock) = args.hwclock {

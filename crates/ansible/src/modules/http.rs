@@ -3,11 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::DateTime;
+use k3sup_rs_cluster::protocol::HttpRequest;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, PlanError, World};
-use k3sup_rs_cluster::protocol::HttpRequest;
 
 /// Lists the argument keys of a module that sends requests: the given keys and those of
 /// [`Connection`].

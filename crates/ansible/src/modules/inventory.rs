@@ -1,12 +1,12 @@
 //! The `package_facts` and `service_facts` modules: return all packages and services of a host as
 //! facts.
 
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::tools::{ask, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use k3sup_rs_cluster::protocol::Read;
 
 /// A script that lists the installed packages with the available package manager.
 const PACKAGES: &str = r#"

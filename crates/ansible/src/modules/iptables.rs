@@ -292,10 +292,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
 
     #[test]
     fn a_rule_is_added_where_it_is_missing() {

@@ -1,12 +1,12 @@
 //! The `apt_key` and `rpm_key` modules: manage trusted package signing keys.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, HttpRequest, Observed, Read};
 use serde::Deserialize;
 
 use super::edit::file_read;
 use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, HttpRequest, Observed, Read};
 
 /// The `apt_key` script. Its arguments are `present` or `absent`, the key ID, a key server and a
 /// keyring. It reads the key from stdin.
@@ -90,7 +90,9 @@ impl Args {
     fn state(&self) -> Result<&str, PlanError> {
         match self.state.as_deref().unwrap_or("present") {
             state @ ("present" | "absent") => Ok(state),
-            other => Err(PlanError::failed(format!("`state` must be present or absent, not `{other}`"))),
+            other => {
+                Err(PlanError::failed(format!("`state` must be present or absent, not `{other}`")))
+            }
         }
     }
 }

@@ -87,10 +87,14 @@ fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, 
         Some(key) => match Entry::parse(key) {
             Some(entry) if entry.is_of(host) => Some(entry),
             Some(_) => {
-                return Err(format!("the key does not belong to {host}: its line starts with other host names"));
+                return Err(format!(
+                    "the key does not belong to {host}: its line starts with other host names"
+                ));
             }
             None => {
-                return Err("`key` must be a known_hosts line: host name, key type and key".to_owned());
+                return Err(
+                    "`key` must be a known_hosts line: host name, key type and key".to_owned()
+                );
             }
         },
         None if present => return Err("`key` is missing".to_owned()),

@@ -1,10 +1,11 @@
 //! Applies SELinux labels and file system attributes. All modules that create files accept these
 //! arguments, and the changes are appended to their plans.
 
+use k3sup_rs_cluster::protocol::Change;
+
 use super::args::text;
 use super::tools::run;
 use super::types::{Input, ModulePlan, PlanError, Spec, World};
-use k3sup_rs_cluster::protocol::Change;
 
 /// The module arguments and their chcon(1) options, in the order of a label's parts.
 const PARTS: [(&str, &str); 4] =
@@ -82,11 +83,11 @@ fn has(now: &str, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::{Facts, Observed, Output, Read};
     use serde_json::json;
 
     use super::super::tests::{file_facts, input};
     use super::*;
-    use k3sup_rs_cluster::protocol::{Facts, Observed, Output, Read};
 
     fn planned(args: serde_json::Value) -> Vec<String> {
         let (input, mut world) = (input(args), World::default());

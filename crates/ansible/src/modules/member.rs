@@ -1,15 +1,15 @@
 //! The `member` module: manages the store's members. It waits until a node's member is a voter, can
 //! be stopped safely or has caught up, transfers leadership, or removes lost members.
 
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{Change, Observed, Read};
+use k3sup_rs_cluster::rolling;
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::rolling;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
-use k3sup_rs_cluster::protocol::{Change, Observed, Read};
 
 pub(super) static MEMBER: Spec = plain(
     "member",

@@ -1,9 +1,9 @@
 //! The `meta` and `pause` modules, which control the flow of a play.
 
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::Read;
 
 /// The `meta` module (`flush_handlers`, `end_play` and so on). The runner performs the actions.
 pub(super) static META: Spec = Spec {

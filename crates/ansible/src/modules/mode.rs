@@ -132,7 +132,9 @@ impl<'de> Deserialize<'de> for Mode {
                 let clauses: Option<Vec<Clause>> =
                     text.split(',').map(|clause| Clause::parse(clause.trim())).collect();
                 return clauses.map(Self::Letters).ok_or_else(|| {
-                    de::Error::custom(format!("`{text}` is not a valid symbolic mode such as `u=rwX,go=rX`"))
+                    de::Error::custom(format!(
+                        "`{text}` is not a valid symbolic mode such as `u=rwX,go=rX`"
+                    ))
                 });
             }
             Json::String(text) => u32::from_str_radix(text.trim().trim_start_matches("0o"), 8).ok(),

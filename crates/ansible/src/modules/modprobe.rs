@@ -1,15 +1,14 @@
 //! The `modprobe` module: loads or unloads a kernel module, now and at boot.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::State;
-use super::args::text as argument;
+use super::args::{State, text as argument};
 use super::edit::file_read;
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 
 /// The directory that lists the modules to load at boot (modules-load.d(5)).
 const LOADED: &str = "/etc/modules-load.d";
@@ -152,7 +151,10 @@ fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Resu
     for (path, text) in &options {
         let new = without(text, &|line| option(line).is_some());
         if new != *text {
-            plan.change(put(path.clone(), new), format!("{path} sets different parameters for {name}"));
+            plan.change(
+                put(path.clone(), new),
+                format!("{path} sets different parameters for {name}"),
+            );
         }
     }
     if !params.is_empty() {

@@ -1,11 +1,11 @@
 //! The `mount` module: mounts a file system, now and at boot.
 
+use k3sup_rs_cluster::protocol::{Change, Observed};
 use serde::Deserialize;
 
 use super::edit::{Edited, Text, file_read};
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, Observed};
 
 pub(super) static MOUNT: Spec = plain(
     "mount",

@@ -1,12 +1,12 @@
 //! The `package` module: installs or removes packages with the host's package manager.
 
+use k3sup_rs_cluster::protocol::{Change, Done, PackageAction, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::tools::{outputs, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
 use super::{apt, dnf};
-use k3sup_rs_cluster::protocol::{Change, Done, PackageAction, Read};
 
 pub(super) static PACKAGE: Spec = Spec {
     // Accept any argument of the host's package manager.

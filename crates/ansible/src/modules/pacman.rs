@@ -37,7 +37,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         plan.change(run(&[&["pacman"], verb, &["--noconfirm"], &more, names].concat()), reason);
     };
     if asked.update_cache {
-        act(&mut plan, &["--sync", "--refresh"], &[], "the package lists may be outdated".to_owned());
+        act(
+            &mut plan,
+            &["--sync", "--refresh"],
+            &[],
+            "the package lists may be outdated".to_owned(),
+        );
     }
     if args.upgrade {
         act(&mut plan, &["--sync", "--sysupgrade"], &[], "packages may be outdated".to_owned());

@@ -49,7 +49,9 @@ impl World {
     fn home_of(&self, name: &str) -> Result<String, PlanError> {
         match self.user(name)? {
             Some(user) => Ok(user.home.clone()),
-            None => Err(PlanError::failed(format!("cannot expand `~{name}`: user {name} does not exist"))),
+            None => Err(PlanError::failed(format!(
+                "cannot expand `~{name}`: user {name} does not exist"
+            ))),
         }
     }
 
@@ -100,8 +102,9 @@ pub(super) fn file_name(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::protocol::{Facts, Observed, Read, UserFacts};
+
+    use super::*;
 
     #[test]
     fn a_home_is_that_of_who_the_task_runs_as() {

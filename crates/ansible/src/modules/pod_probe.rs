@@ -3,12 +3,12 @@
 //! The result has `failures` and `inconclusive`, each a mapping of node names to reasons. The task
 //! itself does not fail, so that a playbook can fail the affected hosts.
 
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{Change, Done, Observed, PodProbe, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, Done, Observed, PodProbe, Read};
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 180;
 

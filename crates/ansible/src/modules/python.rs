@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Output, Read};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
@@ -16,7 +17,6 @@ use super::tools::{outputs, text};
 use super::types::{
     Input, ModulePlan, PlanError, PythonModule, Spec, World, nothing_to_see, path_read, plain,
 };
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Output, Read};
 
 /// The timeout of a module in milliseconds (one day).
 const TIMEOUT_MS: u64 = 24 * 3600 * 1000;
@@ -100,7 +100,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             plan.skipped = Some("the module cannot predict its changes in check mode".to_owned());
             return Ok(plan);
         }
-        plan.change(Change::Run(with_file(input, module)), "the module's changes are not known in advance");
+        plan.change(
+            Change::Run(with_file(input, module)),
+            "the module's changes are not known in advance",
+        );
         return Ok(plan);
     }
     if input.check {
@@ -113,8 +116,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let mut result = Map::new();
         understand(&mut result, output);
         plan.changed = result.get("changed").and_then(Json::as_bool);
-        plan.failed = (result.get("failed") == Some(&Json::Bool(true)))
-            .then(|| result.get("msg").and_then(Json::as_str).unwrap_or("the module failed").to_owned());
+        plan.failed = (result.get("failed") == Some(&Json::Bool(true))).then(|| {
+            result.get("msg").and_then(Json::as_str).unwrap_or("the module failed").to_owned()
+        });
         plan.skipped = (result.get("skipped") == Some(&Json::Bool(true)))
             .then(|| "the module does not support check mode".to_owned());
         if let Some(Json::Object(facts)) = result.get("ansible_facts") {
@@ -262,7 +266,8 @@ fn understand(result: &mut Map<String, Json>, output: &Output) {
         let why = match output.status {
             127 if last == "no Python on the host" => {
                 "the module requires Python, which the host does not have: install \
-                     python3 on the host".to_owned()
+                     python3 on the host"
+                    .to_owned()
             }
             _ => format!("the module exited without a result: {last}"),
         };

@@ -1,12 +1,12 @@
 //! The `ready` module: waits until the host's node reports that it is ready to serve.
 
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, plain};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::Read;
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 

@@ -1,12 +1,12 @@
 //! The `reboot` module: reboots the host and waits for it to come back.
 
+use k3sup_rs_cluster::protocol::{Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::edit::file_read;
 use super::tools::{ask, run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// The file with the kernel's unique boot ID (random(4)).
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";

@@ -1,12 +1,12 @@
 //! The `selinux` and `seboolean` modules: set the SELinux mode and booleans.
 
+use k3sup_rs_cluster::protocol::{Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::edit::{Edited, Text, close, file_read, lines};
 use super::tools::{run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
-use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// The file that contains `1` in enforcing mode. It does not exist if SELinux is disabled.
 const ENFORCES: &str = "/sys/fs/selinux/enforce";
@@ -62,7 +62,9 @@ fn selinux(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let path = args.configfile.as_deref().unwrap_or("/etc/selinux/config");
     let file = Text::open(world, path)?;
     let Some(before) = file.content.clone() else {
-        return Err(PlanError::failed(format!("{path} does not exist: SELinux is not installed on the host")));
+        return Err(PlanError::failed(format!(
+            "{path} does not exist: SELinux is not installed on the host"
+        )));
     };
     let mut after = with(&before, "SELINUX", args.state.word());
     if let Some(policy) = &args.policy {

@@ -1,12 +1,12 @@
 //! The `service`, `systemd` and `systemd_service` modules: manage the state of a service.
 
+use k3sup_rs_cluster::protocol::{Change, Read, ServiceAction, ServiceFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::args::text;
 use super::tools::{ask, run, text as text_of};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use k3sup_rs_cluster::protocol::{Change, Read, ServiceAction, ServiceFacts};
 
 /// The default `timeout` for starting a service, in seconds. Joining a cluster with a lot of data
 /// takes minutes.

@@ -1,5 +1,6 @@
 //! The `setup`, `gather_facts` and `ping` modules: gather facts and test the connection.
 
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -7,7 +8,6 @@ use super::facts::facts;
 use super::find::shell_pattern;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_cluster::protocol::Read;
 
 const KEYS: &[&str] = &["gather_subset", "filter", "gather_timeout", "fact_path", "parallel"];
 

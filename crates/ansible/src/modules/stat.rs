@@ -2,13 +2,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::args::text;
 use super::edit::file_read;
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
 
 pub(super) static STAT: Spec = plain(
     "stat",

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use k3sup_rs_cluster::protocol::PathKind;
 use serde::Deserialize;
 
 use super::find::shell_pattern;
@@ -11,7 +12,6 @@ use super::types::{
     Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain,
 };
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_cluster::protocol::PathKind;
 
 pub(super) static SYNCHRONIZE: Spec = plain(
     "synchronize",
@@ -177,7 +177,8 @@ fn excluded(options: &[String]) -> Result<Vec<Excluded>, PlanError> {
             Some(("--exclude", value)) => value.to_owned(),
             None if option == "--exclude" => options.next().cloned().unwrap_or_default(),
             _ => {
-                let why = format!("the rsync option `{option}` is not supported; only --exclude is");
+                let why =
+                    format!("the rsync option `{option}` is not supported; only --exclude is");
                 return Err(PlanError::failed(why));
             }
         };
@@ -191,11 +192,11 @@ fn excluded(options: &[String]) -> Result<Vec<Excluded>, PlanError> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::{Observed, PathFacts, Read};
     use serde_json::json;
 
     use super::super::tests::{file_facts, input, plan_with};
     use super::*;
-    use k3sup_rs_cluster::protocol::{Observed, PathFacts, Read};
 
     #[test]
     fn a_listing_of_the_host_stays_below_dest() {

@@ -1,5 +1,6 @@
 //! The `sysctl` module: sets a kernel parameter, now and at boot.
 
+use k3sup_rs_cluster::protocol::{Observed, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -7,7 +8,6 @@ use super::args::{State, text};
 use super::edit::{Edited, Text, file_read, observe as observe_file};
 use super::tools::{run, text as plain_text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// The default file of parameters that are applied at boot.
 const FILE: &str = "/etc/sysctl.conf";

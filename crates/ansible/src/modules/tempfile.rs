@@ -1,11 +1,11 @@
 //! The `tempfile` module: creates a file or directory with a unique name.
 
+use k3sup_rs_cluster::protocol::Done;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::tools::{outputs, run, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::Done;
 
 pub(super) static TEMPFILE: Spec = Spec {
     conclude,

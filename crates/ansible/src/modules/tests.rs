@@ -1,8 +1,11 @@
+use k3sup_rs_cluster::protocol::{
+    Change, FileContent, Observed, PackageAction, PackageFacts, PathFacts, PathKind, Read,
+    ServiceAction, ServiceFacts,
+};
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use serde_json::{Value as Json, json};
 
 use super::*;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts};
 
 pub(super) fn input(args: Json) -> Input {
     let Json::Object(args) = args else { panic!("arguments are a mapping") };
@@ -274,7 +277,8 @@ fn families_of_systems_have_ansibles_names() {
         ("nixos", "", "nixos"),
     ] {
         let (os_id, os_like) = (id.to_owned(), like.to_owned());
-        let facts = facts(&k3sup_rs_cluster::protocol::Facts { os_id, os_like, ..Default::default() });
+        let facts =
+            facts(&k3sup_rs_cluster::protocol::Facts { os_id, os_like, ..Default::default() });
         assert_eq!(facts["ansible_os_family"], expected, "{id}");
     }
 }

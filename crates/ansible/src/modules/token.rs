@@ -1,15 +1,15 @@
 //! The `token` module: sets the token of a K3s cluster.
 
+use k3sup_rs_cluster::k3s::token::{check_new, short_hash};
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{Change, Observed, Read, SecretText};
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::k3s::token::{check_new, short_hash};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_core::pki::Token;
-use k3sup_rs_cluster::protocol::{Change, Observed, Read, SecretText};
-use k3sup_rs_core::secret::Secret;
 
 pub(super) static TOKEN: Spec =
     plain("token", &["value", "data_dir", "supervisor"], &["value"], observe, plan);

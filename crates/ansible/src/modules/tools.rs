@@ -1,9 +1,9 @@
 //! Helpers for the commands that modules run on a host, as queries or as changes.
 
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Output, Read};
 use serde_json::{Map, Value as Json};
 
 use super::types::{Input, PlanError, World};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Output, Read};
 
 /// The timeout of a query, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read};
 use sha2::{Digest as _, Sha256};
 
 use super::args::Attributes;
 use super::mode::Mode;
 use super::types::{Input, LocalContent, LocalTree, ModulePlan, PlanError, World, odd};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read};
 
 /// The maximum directory depth that is read.
 pub(super) const DEPTH_MAX: u32 = 64;
@@ -221,7 +221,10 @@ fn remove<'a>(
             |gone: &&str| path.strip_prefix(*gone).is_some_and(|rest| rest.starts_with('/'));
         if !wanted.contains(name) && !spared(name) && !gone.iter().any(is_below) {
             gone.push(path);
-            plan.change(Change::Remove { path: path.to_owned() }, format!("{path} is not in the source"));
+            plan.change(
+                Change::Remove { path: path.to_owned() },
+                format!("{path} is not in the source"),
+            );
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, Done, Read};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
@@ -12,7 +13,6 @@ use super::diff::Diff;
 pub use super::until::{Until, Wait};
 pub use super::world::World;
 pub(super) use super::world::{odd, path_read};
-use k3sup_rs_cluster::protocol::{Change, Done, Read};
 use crate::template::Trust;
 
 /// The definition of a module, an entry of the module table.

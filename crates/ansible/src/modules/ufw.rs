@@ -1,10 +1,10 @@
 //! The `ufw` module: manages the rules of the Uncomplicated Firewall.
 
+use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 
 use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::Change;
 
 /// A script that runs ufw with its arguments and reports whether the state or the rules changed.
 const SCRIPT: &str = r#"
@@ -176,10 +176,10 @@ fn rule_of(args: &Args, rule: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::Change;
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
-    use k3sup_rs_cluster::protocol::Change;
 
     #[test]
     fn a_rule_is_said_in_ufws_own_words() {

@@ -1,5 +1,6 @@
 //! The `unarchive` module: extracts an archive into a directory with the host's tar or unzip.
 
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HttpRequest, Save};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -7,7 +8,6 @@ use super::args::{Attributes, file_keys};
 use super::paths::file_name;
 use super::tools::{judged, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HttpRequest, Save};
 
 /// A script that extracts a tar archive unless its contents are already in place. Its arguments are
 /// the archive, the directory, `1` to remove the archive afterwards, the `tar --diff` pattern that

@@ -1,11 +1,11 @@
 //! The conditions that a task waits for after its changes.
 
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::rolling;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
-use k3sup_rs_cluster::rolling;
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// A condition to wait for, with its polling settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -143,8 +143,12 @@ impl Until {
             }
             (Self::Ready, Observed::Ready(answer)) => answer.clone(),
             (Self::Reachable(wanted), Observed::Reachable(is)) if wanted == is => Ok(()),
-            (Self::Reachable(true), Observed::Reachable(_)) => Err("the port does not accept connections".to_owned()),
-            (Self::Reachable(false), Observed::Reachable(_)) => Err("the port still accepts connections".to_owned()),
+            (Self::Reachable(true), Observed::Reachable(_)) => {
+                Err("the port does not accept connections".to_owned())
+            }
+            (Self::Reachable(false), Observed::Reachable(_)) => {
+                Err("the port still accepts connections".to_owned())
+            }
             (Self::Present(wanted), Observed::Path(path)) if *wanted == path.is_some() => Ok(()),
             (Self::Present(true), Observed::Path(_)) => Err("the path does not exist".to_owned()),
             (Self::Present(false), Observed::Path(_)) => Err("the path still exists".to_owned()),

@@ -1,6 +1,7 @@
 //! The `uri` module: sends an HTTP request from the host.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, Done, HttpAnswer, Observed, PathKind, Read, Save};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -9,7 +10,6 @@ use super::body::{Body, Format, body};
 use super::edit::file_read;
 use super::http::{Connection, http_date, http_keys};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
-use k3sup_rs_cluster::protocol::{Change, Done, HttpAnswer, Observed, PathKind, Read, Save};
 
 /// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 30;

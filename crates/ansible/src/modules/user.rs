@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use chrono::DateTime;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Read, UserFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -9,7 +10,6 @@ use super::args::{State, text as argument};
 use super::edit::file_read;
 use super::tools::{outputs, run, text, work};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Read, UserFacts};
 
 /// A script that runs a program with `$0` as its `SSH_ASKPASS` helper.
 const ASKED: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec "$@""#;
@@ -240,7 +240,12 @@ fn modify(
         wanted.sort();
         wanted.dedup();
         if wanted != found.groups {
-            differs("--groups", "the supplementary group list", &found.groups.join(","), &wanted.join(","));
+            differs(
+                "--groups",
+                "the supplementary group list",
+                &found.groups.join(","),
+                &wanted.join(","),
+            );
         }
     }
     if !reasons.is_empty() {
@@ -286,7 +291,10 @@ fn passwords(
         _ => {}
     }
     if let Some(expires) = args.expires {
-        #[expect(clippy::cast_possible_truncation, reason = "the number of days since 1970 is small")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the number of days since 1970 is small"
+        )]
         let days = (expires / 86_400.0).floor() as i64;
         let wanted = if expires < 0.0 { String::new() } else { days.to_string() };
         if field(7) != wanted {
@@ -408,11 +416,11 @@ fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::Output;
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
     use super::*;
-    use k3sup_rs_cluster::protocol::Output;
 
     fn ada() -> UserFacts {
         UserFacts {

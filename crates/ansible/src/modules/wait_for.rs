@@ -1,6 +1,7 @@
 //! The `wait_for` and `wait_for_connection` modules: wait for a port, a path or the host to become
 //! available or unavailable.
 
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -10,7 +11,6 @@ use super::types::{
     Input, ModulePlan, PlanError, Spec, Until, Wait, World, nothing_to_see, path_read, plain,
 };
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_cluster::protocol::Read;
 
 /// The default timeout of one connection attempt, in seconds.
 const CONNECT_SECONDS: u64 = 5;

@@ -2,8 +2,11 @@
 
 use std::collections::HashMap;
 
+use k3sup_rs_cluster::protocol::{
+    Facts, HostError, Observed, Output, PackageFacts, PathFacts, Read, ServiceFacts, UserFacts,
+};
+
 use super::types::PlanError;
-use k3sup_rs_cluster::protocol::{Facts, HostError, Observed, Output, PackageFacts, PathFacts, Read, ServiceFacts, UserFacts};
 
 /// The observed state of a host: the results of reads.
 #[derive(Clone, Debug, Default)]

@@ -1,12 +1,12 @@
 //! The `yum_repository` module: manages the package repositories of dnf and yum.
 
+use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, file_keys};
 use super::edit::{Edited, Text};
 use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-use k3sup_rs_cluster::protocol::Change;
 
 /// The keys of a repository section (yum.conf(5)), in the order in which Ansible writes them.
 const KEYS: &[&str] = &[

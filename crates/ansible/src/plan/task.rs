@@ -1,5 +1,6 @@
 //! Turns a playbook task and the observed state of a host into a planned task.
 
+use k3sup_rs_cluster::protocol::Change;
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -8,7 +9,6 @@ use super::keywords;
 use super::restricted::check_untrusted_name;
 use crate::modules::{Diff, Input, ModulePlan, Spec, Wait};
 use crate::playbook::{Task, Text};
-use k3sup_rs_cluster::protocol::Change;
 use crate::template::{
     Engine, ErrorKind, Evaluated, TemplateError, Trust, Vars, plain_text, unsafe_content,
 };

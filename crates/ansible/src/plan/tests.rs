@@ -1,7 +1,8 @@
-use super::*;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_cluster::protocol::{Change, FileContent, Read, SecretText, ServiceAction};
+use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::secret::Secret;
+
+use super::*;
 
 fn put(path: &str) -> Change {
     Change::PutFile {
@@ -77,7 +78,10 @@ fn one_server_at_a_time_may_stop() {
     let mut two = view([true; 3]);
     two.members.pop();
     assert_eq!(check(&stop(&["s0"]), Some(&two)).len(), 1);
-    assert!(check(&[("s0", Danger::Restarts)], Some(&two)).is_empty(), "two voters cannot restart any other way");
+    assert!(
+        check(&[("s0", Danger::Restarts)], Some(&two)).is_empty(),
+        "two voters cannot restart any other way"
+    );
 }
 
 #[test]

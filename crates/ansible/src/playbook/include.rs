@@ -3,18 +3,17 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{Entry, Mark, Node, Value, report};
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
-use super::keys;
 use super::place::{Place, join};
 use super::role::Wanted;
 use super::source::{Source, SourceFile};
 use super::task::Reader;
 use super::types::{Block, From, Item, Later, Opened, Task};
-use super::uses;
 use super::value::has_template;
-use k3sup_rs_core::yaml::{Entry, Mark, Node, Value, report};
+use super::{keys, uses};
 
 /// The maximum nesting depth of imports.
 const DEPTH_MAX: usize = 16;

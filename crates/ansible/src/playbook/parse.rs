@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value};
 use serde_json::Map;
 
 use super::inherited::Inherited;
@@ -11,7 +12,6 @@ use super::source::{Source, SourceFile};
 use super::task::Reader;
 use super::types::{Play, Playbook};
 use super::value::has_template;
-use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value};
 
 /// The maximum nesting depth of playbook imports.
 const IMPORT_DEPTH_MAX: usize = 16;

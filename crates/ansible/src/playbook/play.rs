@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{Entry, Node, Value};
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
@@ -10,7 +11,6 @@ use super::program::Program;
 use super::task::Reader;
 use super::types::{Order, Play, Prompt, Setting, Text, WaveSize};
 use super::value::{Notes, has_template};
-use k3sup_rs_core::yaml::{Entry, Node, Value};
 
 /// Inheritable keywords that are not allowed on a play.
 const NOT_OF_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{Entry, Mark, Node};
 use serde_json::{Map, Value as Json, json};
 
 use super::inherited::Inherited;
@@ -12,7 +13,6 @@ use super::role_files::layer;
 use super::task::Reader;
 use super::types::{Block, Item, Task};
 use super::value::{has_template, is_name};
-use k3sup_rs_core::yaml::{Entry, Mark, Node};
 
 /// A reference to a role and the files to load from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Locates the directory of a role and reads its files.
 
+use k3sup_rs_core::yaml::{Mark, Node};
 use serde_json::{Map, Value as Json, json};
 
 use super::place::{Layer, directory, join};
 use super::source::SourceFile;
 use super::task::Reader;
 use crate::template::Var;
-use k3sup_rs_core::yaml::{Mark, Node};
 
 /// The extensions of role files, in lookup order.
 const ENDINGS: [&str; 4] = ["", ".yml", ".yaml", ".json"];
@@ -113,7 +113,9 @@ impl Reader<'_> {
 }
 
 /// Parses the variables in a file.
-pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<k3sup_rs_core::yaml::Finding>> {
+pub fn read_vars(
+    file: &SourceFile,
+) -> Result<Map<String, Json>, Vec<k3sup_rs_core::yaml::Finding>> {
     // As in Ansible, the last value of a duplicate key wins, because users cannot fix third-party
     // roles.
     let (document, mut findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);

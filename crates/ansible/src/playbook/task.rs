@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{Entry, Node};
 use serde_json::Map;
 
 use super::inherited::Inherited;
@@ -11,7 +12,6 @@ use super::source::Source;
 use super::types::{Block, From, Item, Setting, Task};
 use super::uses::{ModuleDefaults, Use};
 use super::value::{Notes, has_template};
-use k3sup_rs_core::yaml::{Entry, Node};
 
 /// The number of retries when `until` is set and `retries` is not (Ansible's default).
 const RETRIES_DEFAULT: u32 = 3;

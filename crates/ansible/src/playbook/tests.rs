@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::yaml::report;
+
 use super::program::{Caught, Flow, Program, Step, TaskStep};
 use super::*;
-use k3sup_rs_core::yaml::report;
 
 struct Files(BTreeMap<&'static str, &'static str>);
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{Mark, Node};
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
 use super::place::{Place, Role};
 use super::uses::ModuleDefaults;
 use crate::modules::Spec;
-use k3sup_rs_core::yaml::{Mark, Node};
 
 /// The delay between retries, in seconds (Ansible's default).
 const DELAY_SECONDS_DEFAULT: u32 = 5;

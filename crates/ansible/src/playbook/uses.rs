@@ -1,14 +1,13 @@
 //! Parses the module and arguments of a task, in all of Ansible's syntaxes.
 
+use k3sup_rs_core::yaml::{Entry, Mark, Node, Value};
 use serde_json::{Map, Value as Json};
 
-use super::keys;
 use super::task::Reader;
 use super::types::{Loop, Task};
 use super::value::{Notes, has_template, is_name};
-use super::words;
+use super::{keys, words};
 use crate::modules::{self, Spec};
-use k3sup_rs_core::yaml::{Entry, Mark, Node, Value};
 
 /// Modules whose free-form argument is a command.
 const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];

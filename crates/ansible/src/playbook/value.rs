@@ -1,10 +1,10 @@
 //! Parses keyword values, reporting invalid ones as findings.
 
+use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
 use serde_json::{Map, Value as Json};
 
 use super::types::{Setting, Text};
 use crate::template::{Engine, TemplateError};
-use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
 
 /// Collects findings. After an error, parsing continues with a harmless value, so that the user
 /// sees all errors at once.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json, json};
 
 use super::*;
-use k3sup_rs_core::secret::Secret;
 
 /// A fake control node with one file, one environment variable and one plugin. Its vault decrypts
 /// only `sealed`.

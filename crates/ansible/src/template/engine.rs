@@ -5,25 +5,23 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
+use k3sup_rs_core::yaml::{UNSAFE_KEY, VAULT_KEY};
+use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Value, ValueKind};
-use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior, syntax::SyntaxConfig};
+use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior};
 use serde_json::Value as Json;
 
 use super::condition::truth;
 use super::error::{ErrorKind, TemplateError};
 use super::file::{self, TemplateFile};
-use super::filters;
 use super::forgiving::{Wanted, backslashes_kept, forgiving};
 use super::header::{self, Syntax};
-use super::interpolate;
 use super::json::{from_json, mapping, to_json};
-use super::lookups;
-use super::methods;
 use super::scope::{Run, Scope};
 use super::spelling::respelled;
 use super::trust::Trust;
 use super::vars::Vars;
-use k3sup_rs_core::yaml::{UNSAFE_KEY, VAULT_KEY};
+use super::{filters, interpolate, lookups, methods};
 
 /// The maximum number of instructions for rendering one template.
 const FUEL: u64 = 1_000_000;

@@ -113,7 +113,9 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
             let (part,): (&str,) = from_args(args)?;
             let at = text.find(part).and_then(|at| text.get(..at));
             Value::from(
-                at.ok_or_else(|| invalid(format!("`{part}` is not in the string")))?.chars().count(),
+                at.ok_or_else(|| invalid(format!("`{part}` is not in the string")))?
+                    .chars()
+                    .count(),
             )
         }
         "isdecimal" => {

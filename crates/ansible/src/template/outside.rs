@@ -5,9 +5,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, FixedOffset};
-use serde_json::{Map, Value as Json};
-
 use k3sup_rs_core::secret::Secret;
+use serde_json::{Map, Value as Json};
 
 /// The metadata of a path, after following links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

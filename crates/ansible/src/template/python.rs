@@ -111,8 +111,9 @@ fn string(out: &mut String, text: &str, ascii: bool) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn the_text_is_pythons() {

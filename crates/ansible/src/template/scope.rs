@@ -251,7 +251,10 @@ impl Scope {
     /// Returns the mapping `name` for rendering key by key, because `error` prevents rendering it
     /// as a whole.
     fn in_parts(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
-        let map = json.as_object().filter(|map| !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY))?.clone();
+        let map = json
+            .as_object()
+            .filter(|map| !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY))?
+            .clone();
         let (env, vars, run) =
             (Arc::clone(&self.env), self.vars.clone(), Arc::downgrade(&self.run));
         Some(Value::from_object(Parts {

@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k3sup_rs_core::secret::Secret;
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use k3sup_rs_core::secret::Secret;
 
 /// Returns variables of every kind that a user or a host can supply.
 fn vars() -> Vars {

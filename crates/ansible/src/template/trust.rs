@@ -1,9 +1,9 @@
 //! Distinguishes text that a playbook's author wrote from data that came from elsewhere.
 
+use k3sup_rs_core::yaml::UNSAFE_KEY;
 use serde_json::{Map, Value as Json};
 
 use super::engine::is_template;
-use k3sup_rs_core::yaml::UNSAFE_KEY;
 
 /// Whether a value may be evaluated as code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

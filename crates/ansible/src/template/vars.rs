@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use k3sup_rs_core::secret::Secret;
 use serde_json::Value as Json;
 
 use super::engine::is_template;
 use super::outside::Outside;
 use super::trust::Trust;
-use k3sup_rs_core::secret::Secret;
 
 /// A variable.
 #[derive(Clone, PartialEq)]

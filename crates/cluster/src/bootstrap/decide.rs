@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use k3sup_rs_core::quorum::quorum;
+
 use super::{Action, BootstrapPlan, Observation, Step};
 use crate::apart::are_apart;
-use k3sup_rs_core::quorum::quorum;
 use crate::safety::{Rule, SafetyFinding, node_of};
 use crate::view::{ClusterView, Datastore, DiskView};
 

@@ -14,13 +14,12 @@ mod tests;
 #[cfg(test)]
 mod world;
 
+pub use external::decide_external;
 use serde::{Deserialize, Serialize};
+pub use split::decide;
 
 use super::safety::SafetyFinding;
 use super::view::{ClusterView, DiskView};
-
-pub use external::decide_external;
-pub use split::decide;
 
 /// The observed state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -96,7 +96,11 @@ mod tests {
             ]
         );
         assert_eq!(plan.step("c1").unwrap().via.as_deref(), Some("e1"));
-        assert!(plan.warnings.is_empty(), "three members must not trigger the even-count warning: {:?}", plan.warnings);
+        assert!(
+            plan.warnings.is_empty(),
+            "three members must not trigger the even-count warning: {:?}",
+            plan.warnings
+        );
         servers[3].view = Some(ClusterView { ready: true, ..ClusterView::default() });
         assert_eq!(decide(&servers, false).unwrap().step("c1").unwrap().action, Action::None);
     }

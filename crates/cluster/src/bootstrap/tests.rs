@@ -138,7 +138,11 @@ fn a_member_removed_from_a_cluster_elsewhere_does_not_found_another() {
         "may-have-data: server1 was removed from cluster ab, to which no server in the \
              inventory belongs"
     );
-    assert_eq!(decide(&servers, true).unwrap_err(), findings, "`trust_absent` must not override this refusal");
+    assert_eq!(
+        decide(&servers, true).unwrap_err(),
+        findings,
+        "`trust_absent` must not override this refusal"
+    );
 }
 
 #[test]
@@ -234,7 +238,11 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
 fn a_node_may_have_another_name_than_its_host() {
     let mut servers = cluster().observe();
     servers[0].name = "10.0.0.1".to_owned();
-    assert_eq!(decide(&servers, false).unwrap().warnings.len(), 1, "one member is not in the inventory");
+    assert_eq!(
+        decide(&servers, false).unwrap().warnings.len(),
+        1,
+        "one member is not in the inventory"
+    );
     servers[0].node = Some("server1".to_owned());
     assert!(decide(&servers, false).unwrap().warnings.is_empty());
 }

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Observation, Step};
 use k3sup_rs_core::quorum::quorum;
+
+use super::{Action, Observation, Step};
 use crate::safety::node_of;
 use crate::view::{ClusterView, DiskView, MemberView};
 
@@ -112,7 +113,10 @@ impl World {
             }
             Action::Init => {
                 let data = self.server(&step.server).disk.clone();
-                assert!(data.is_none_or(|(cluster, _)| cluster.is_empty()), "must not initialize over existing data");
+                assert!(
+                    data.is_none_or(|(cluster, _)| cluster.is_empty()),
+                    "must not initialize over existing data"
+                );
                 self.founded += 1;
                 let (cluster, member) = (self.fresh(), self.fresh());
                 self.enter(&step.server, &cluster, member);

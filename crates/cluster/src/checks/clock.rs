@@ -30,7 +30,8 @@ fn judge(off_ms: i64, error_ms: u64) -> Finding {
     }
     let way = if off_ms < 0 { "behind" } else { "ahead of" };
     let message = format!("its clock is {}.{} s {way} the median", off / 1000, off % 1000 / 100);
-    let action = "synchronize it with a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
+    let action =
+        "synchronize it with a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
     if sure <= SKEW_REFUSED_MS {
         return Finding::warning(Check::Clock, value, message).action(action);
     }

@@ -143,7 +143,11 @@ also nonsense
         let of = |count, buckets: &[(u64, u64)]| Durations { count, buckets: buckets.to_vec() };
         assert_eq!(of(99, &[(1000, 99)]).p99_us(), None, "too few samples");
         assert_eq!(of(100, &[(1000, 100)]).p99_us(), Some(990));
-        assert_eq!(of(100, &[(1000, 10), (2000, 20)]).p99_us(), Some(2000), "beyond the last bucket");
+        assert_eq!(
+            of(100, &[(1000, 10), (2000, 20)]).p99_us(),
+            Some(2000),
+            "beyond the last bucket"
+        );
         assert_eq!(of(100, &[]).p99_us(), Some(0));
     }
 }

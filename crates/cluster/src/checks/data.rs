@@ -79,10 +79,11 @@ fn safety(said: &SafetyFinding) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::error::ExitCode;
+
     use super::*;
     use crate::checks::Severity;
     use crate::layout::Role;
-    use k3sup_rs_core::error::ExitCode;
 
     fn server(name: &str, disk: Option<DiskView>) -> HostSeen {
         HostSeen { name: name.to_owned(), role: Some(Role::Server), disk, ..HostSeen::default() }

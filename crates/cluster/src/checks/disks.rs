@@ -56,7 +56,10 @@ fn shortage(space: &SpaceSeen) -> Option<Finding> {
 fn filling(host: &HostSeen, space: &SpaceSeen) -> Finding {
     let left = percent(space.free_bytes, space.total_bytes);
     let value = format!("{} free", size(space.free_bytes));
-    let action = format!("free up space: `du -xh {} | sort -h | tail` shows the largest directories", space.path);
+    let action = format!(
+        "free up space: `du -xh {} | sort -h | tail` shows the largest directories",
+        space.path
+    );
     let is_small = space.free_bytes < DISK_LEFT_BYTES;
     let message = if is_small && left < DISK_FULL_PERCENT && space.free_bytes < STORE_ROOM_BYTES {
         let message = format!("the disk under {} is full: {left}% free", space.path);
@@ -191,7 +194,11 @@ mod tests {
             "p99 fsync latency is 25.0 ms (median 0.4 ms, maximum 40.0 ms); it should be \
                  under 10.0 ms"
         );
-        assert_eq!(of(90_000, true).severity, Severity::Warning, "a slow disk in a lab is only a warning");
+        assert_eq!(
+            of(90_000, true).severity,
+            Severity::Warning,
+            "a slow disk in a lab is only a warning"
+        );
         let mut host = server(Vec::new());
         host.disk_speed = Some(Err("no space left".to_owned()));
         assert_eq!(check(&host)[0].severity, Severity::Unknown);

@@ -1,8 +1,7 @@
 //! The results of checks.
 
-use serde::{Serialize, Serializer};
-
 use k3sup_rs_core::error::{ExitCode, Failure};
+use serde::{Serialize, Serializer};
 
 macro_rules! checks {
     ($($name:ident $word:literal $why:literal;)*) => {

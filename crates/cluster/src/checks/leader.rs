@@ -1,5 +1,7 @@
 //! Checks whether there is a leader, how often it changed, and the likely cause of the changes.
 
+use k3sup_rs_core::quorum::quorum;
+
 use super::counters::Counters;
 use super::finding::{Check, Finding, Severity};
 use super::limits::{
@@ -10,7 +12,6 @@ use super::scene::{HostSeen, Scene};
 use super::store::best_view;
 use super::symptoms::{SLOWING, Symptoms};
 use super::text::{ms, time};
-use k3sup_rs_core::quorum::quorum;
 
 /// Checks the disk latency of running members, using their own metrics.
 pub(super) fn disks(scene: &Scene) -> Vec<Finding> {
@@ -59,7 +60,8 @@ fn missing(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
     if view.members.is_empty() || healthy < quorum(voters.count()) {
         return None;
     }
-    let message = format!("there is no leader although a majority responds; {}", causes(scene, symptoms));
+    let message =
+        format!("there is no leader although a majority responds; {}", causes(scene, symptoms));
     Some(Finding::bad(Check::Leader, "none", message).action(logs(scene)))
 }
 

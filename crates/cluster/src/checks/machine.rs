@@ -8,8 +8,8 @@ use super::limits::{
 use super::scene::{HostSeen, Scene};
 use super::text::size;
 use crate::layout::{Distribution, Role};
-use crate::rolling::skew::Version;
 use crate::protocol::Facts;
+use crate::rolling::skew::Version;
 
 /// The architectures for which binaries are built.
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
@@ -52,7 +52,8 @@ fn processors(host: &HostSeen, facts: &Facts) -> Finding {
         None => facts.cpus.to_string(),
     };
     if host.is_server() && facts.cpus < SERVER_CPUS {
-        let message = format!("a server needs {SERVER_CPUS} CPUs, but this host has {}", facts.cpus);
+        let message =
+            format!("a server needs {SERVER_CPUS} CPUs, but this host has {}", facts.cpus);
         return Finding::warning(Check::Processors, value, message)
             .action("add a CPU to the machine");
     }
@@ -115,8 +116,7 @@ fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Findi
     let version = host.k3s_version.or_else(newest);
     let is_far_off = version.is_some() && version < Version::parse("1.34.0");
     if found.version == 1 && !is_far_off {
-        let message =
-            "it uses cgroup v1, on which Kubernetes 1.35 and later does not start";
+        let message = "it uses cgroup v1, on which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).action(
             "boot it with `systemd.unified_cgroup_hierarchy=1` on the kernel command \
                  line, or use a newer system",
@@ -148,7 +148,8 @@ fn ports(host: &HostSeen) -> Vec<Finding> {
         let message = format!("port {} is taken by {holder}", seen.port);
         if !findings.iter().any(|finding| finding.message == message) {
             let value = format!("{} taken", seen.port);
-            let action = format!("stop that process: `ss -ltnp 'sport = :{}'` identifies it", seen.port);
+            let action =
+                format!("stop that process: `ss -ltnp 'sport = :{}'` identifies it", seen.port);
             findings.push(Finding::bad(Check::Ports, value, message).action(action));
         }
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
+
 use super::finding::{Check, Finding};
 use super::limits::RTT_WARNED_US;
 use super::scene::{HostSeen, ProbeSeen};
 use super::text::ms;
 use crate::layout::{Distribution, Role};
-use k3sup_rs_core::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
 use crate::protocol::Reached;
 
 /// A port that other hosts must be able to reach.
@@ -107,12 +108,14 @@ fn port(probe: &ProbeSeen) -> String {
 fn failure(probe: &ProbeSeen) -> Option<String> {
     match &probe.reached {
         Reached::Yes { .. } => None,
-        Reached::Refused => {
-            Some("the connection is refused although the port is listening: something rejects it".to_owned())
-        }
-        Reached::Stranger => {
-            Some("an unexpected peer responds: another machine with the same address, or a proxy".to_owned())
-        }
+        Reached::Refused => Some(
+            "the connection is refused although the port is listening: something rejects it"
+                .to_owned(),
+        ),
+        Reached::Stranger => Some(
+            "an unexpected peer responds: another machine with the same address, or a proxy"
+                .to_owned(),
+        ),
         Reached::TimedOut => Some("no response: packets are being dropped".to_owned()),
         Reached::Failed(_) if is_unknown(probe) => None,
         Reached::Failed(why) => Some(why.clone()),

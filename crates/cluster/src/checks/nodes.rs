@@ -74,15 +74,18 @@ pub(super) fn look_and_mend(scene: &Scene, host: &HostSeen) -> String {
     if host.is_lab() || host.service_name.is_empty() {
         return format!("to fix: {up}");
     }
-    format!("to inspect: `journalctl -u {} -n 50` on {}; to fix: {up}", host.service_name, host.name)
+    format!(
+        "to inspect: `journalctl -u {} -n 50` on {}; to fix: {up}",
+        host.service_name, host.name
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::checks::Severity;
-    use crate::view::ClusterView;
     use crate::protocol::ServiceFacts;
+    use crate::view::ClusterView;
 
     fn host() -> HostSeen {
         HostSeen {

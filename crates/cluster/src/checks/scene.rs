@@ -4,11 +4,11 @@
 use super::counters::Counters;
 use crate::k3s::log::is_store_full;
 use crate::layout::{Distribution, Role};
+use crate::protocol::{DiskSpeed, Facts, Reached, ServiceFacts, Vitals};
 use crate::rolling::skew::Version;
 use crate::safety::SafetyFinding;
 use crate::snapshots::SnapshotStanding;
 use crate::view::{CertificateView, ClusterView, DiskView};
-use crate::protocol::{DiskSpeed, Facts, Reached, ServiceFacts, Vitals};
 
 /// All observations of a cluster.
 #[derive(Clone, Debug, Default)]

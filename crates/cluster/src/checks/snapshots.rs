@@ -31,7 +31,9 @@ fn judge(scene: &Scene, standing: &SnapshotStanding) -> Vec<Finding> {
     if let Some(why) = &standing.s3_error {
         let message = format!("the snapshots in S3 cannot be listed: {why}");
         let found = Finding::warning(Check::Snapshots, value.clone(), message);
-        findings.push(found.action("check the server's S3 settings and its connection to the endpoint"));
+        findings.push(
+            found.action("check the server's S3 settings and its connection to the endpoint"),
+        );
     }
     if findings.is_empty() {
         findings.push(Finding::good(Check::Snapshots, value));

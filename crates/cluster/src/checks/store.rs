@@ -1,12 +1,13 @@
 //! Checks the store: quorum, members, learners, lag, alarms and quota.
 
+use k3sup_rs_core::quorum::{quorum, survives};
+
 use super::finding::{Check, Finding, Severity};
 use super::limits::{LAG_BAD, LAG_WARNED, LEARNER_AGE_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT};
 use super::nodes::stopped;
 use super::scene::{HostSeen, Scene};
 use super::symptoms::{SLOWING, Symptoms, because};
 use super::text::{percent, size, time};
-use k3sup_rs_core::quorum::{quorum, survives};
 use crate::safety::node_of;
 use crate::view::{ClusterView, MemberView};
 
@@ -130,8 +131,9 @@ fn down(
         }
         Some(host) => {
             let cause = symptoms.of(&host.name, SLOWING);
-            let cause = cause
-                .unwrap_or_else(|| "its node responds locally, but the other members cannot reach it".to_owned());
+            let cause = cause.unwrap_or_else(|| {
+                "its node responds locally, but the other members cannot reach it".to_owned()
+            });
             (cause, super::nodes::look_and_mend(scene, host))
         }
     };

@@ -154,8 +154,11 @@ const OWN: &[(&str, &str)] = &[
     ("data-dir", "the data is in /var/lib/rancher/k3s; mount a file system there"),
     ("write-kubeconfig", "it is in /etc/rancher/k3s/k3s.yaml; `k3sup-rs kubeconfig` fetches it"),
     ("write-kubeconfig-name", "`k3sup-rs kubeconfig --context` names it"),
-    ("log", "with a log file, K3s reports that it is ready at once, so a successful start proves \
-         nothing"),
+    (
+        "log",
+        "with a log file, K3s reports that it is ready at once, so a successful start proves \
+         nothing",
+    ),
     ("config", "k3sup-rs writes the configuration file itself"),
 ];
 

@@ -1,10 +1,9 @@
 //! K3s tokens: the short hash that identifies a token without revealing it, and validation of new
 //! tokens for rotation.
 
-use sha2::{Digest, Sha256};
-
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use sha2::{Digest, Sha256};
 
 /// The number of hash digits that K3s shows.
 const DIGITS: usize = 12;

@@ -5,6 +5,7 @@
 mod tests;
 
 use k3sup_rs_core::quorum::{quorum, survives};
+
 use super::safety::{Rule, SafetyFinding, node_of};
 use super::view::{ClusterView, MemberView};
 

@@ -1,9 +1,8 @@
 //! The parameter types of changes.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 use k3sup_rs_core::secret::Secret;
+use serde::{Deserialize, Serialize};
 
 /// The holder of the operator lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

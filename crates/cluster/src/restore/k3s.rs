@@ -84,7 +84,11 @@ mod tests {
         let of = |disk: &DiskView| cluster_of_k3s(server(disk), disk, None, Some(&fence));
         assert_eq!(of(&disk("s2-00000002", None)), BEFORE);
         assert_eq!(of(&disk("s2-000000bb", None)), "7-r");
-        assert_eq!(of(&disk("s1-000000cc", None)), "7-r", "the first server has since been reinstalled");
+        assert_eq!(
+            of(&disk("s1-000000cc", None)),
+            "7-r",
+            "the first server has since been reinstalled"
+        );
         assert_eq!(cluster_of_k3s("s2", &disk("s2-00000002", None), None, None), "ca");
     }
 }

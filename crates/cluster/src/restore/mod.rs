@@ -15,14 +15,13 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
+pub use k3s::cluster_of_k3s;
 pub use k3sup_rs_core::member::LogEnd;
 use serde::{Deserialize, Serialize};
+pub use steps::{next, together};
 
 use super::fence::{Fence, Operation, Stage};
 use super::view::DiskView;
-
-pub use k3s::cluster_of_k3s;
-pub use steps::{next, together};
 
 /// The observed state of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::quorum::quorum;
 use proptest::prelude::*;
 
 use super::*;
-use k3sup_rs_core::quorum::quorum;
 
 const OLD: &str = "a";
 

@@ -9,6 +9,7 @@ mod tests;
 mod version;
 
 use k3sup_rs_core::quorum::quorum;
+
 use super::safety::{Rule, SafetyFinding, node_of};
 use super::view::{ClusterView, MemberView};
 

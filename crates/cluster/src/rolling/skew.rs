@@ -233,12 +233,16 @@ impl Gate<'_> {
         match (self.store, now.bridge()) {
             (Store::Own, _) => format!("upgrade to {major}.{} first, then to the next", minor + 1),
             (Store::Etcd, Some(bridge)) => {
-                format!("upgrade to {bridge} first: `k3sup-rs upgrade --to {bridge}`, then continue")
+                format!(
+                    "upgrade to {bridge} first: `k3sup-rs upgrade --to {bridge}`, then continue"
+                )
             }
             _ => {
                 let next = format!("v{major}.{}", minor + 1);
-                format!("upgrade to the newest {next} first: `k3sup-rs upgrade --to {next}`, then \
-                     continue")
+                format!(
+                    "upgrade to the newest {next} first: `k3sup-rs upgrade --to {next}`, then \
+                     continue"
+                )
             }
         }
     }
@@ -318,7 +322,10 @@ mod tests {
                  cannot safely upgrade from their etcd 3.5: removed members may reappear and \
                  break the quorum"
         );
-        assert_eq!(next, "upgrade to v1.33.7+k3s3 first: `k3sup-rs upgrade --to v1.33.7+k3s3`, then continue");
+        assert_eq!(
+            next,
+            "upgrade to v1.33.7+k3s3 first: `k3sup-rs upgrade --to v1.33.7+k3s3`, then continue"
+        );
         assert_eq!(judge(Store::Other, &nodes), Ok(()), "an external datastore has no such etcd");
         let (why, _) = refused(Store::Etcd, &[server("server1", "v1.33.11+k3s1", "v1.33.10+k3s1")]);
         assert_eq!(

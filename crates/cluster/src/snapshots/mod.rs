@@ -8,10 +8,9 @@ mod retention;
 pub mod schedule;
 mod standing;
 
-use serde::{Deserialize, Serialize};
-
 pub use name::{SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety};
 pub use retention::expired;
+use serde::{Deserialize, Serialize};
 pub use standing::SnapshotStanding;
 
 /// The format of a snapshot.

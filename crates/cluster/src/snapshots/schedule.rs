@@ -104,7 +104,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// Fails if K3s would take no snapshots. The message gives the reason and a replacement.
 pub fn k3s_takes(text: &str) -> Result<(), String> {
     let (_, rest) = split_zone(text);
-    robfig_takes(rest).map_err(|why| format!("K3s would take no snapshots with the schedule `{text}`: {why}"))?;
+    robfig_takes(rest)
+        .map_err(|why| format!("K3s would take no snapshots with the schedule `{text}`: {why}"))?;
     Schedule::parse(text).map(drop)
 }
 
@@ -165,7 +166,11 @@ const FIELDS: [Field; 5] = [
 fn robfig_takes(text: &str) -> Result<(), String> {
     if text.starts_with('@') {
         let known = WORDS.contains(&text) || text.starts_with("@every ");
-        return if known { Ok(()) } else { Err(format!("the supported descriptors are {}", WORDS.join(", "))) };
+        return if known {
+            Ok(())
+        } else {
+            Err(format!("the supported descriptors are {}", WORDS.join(", ")))
+        };
     }
     let said: Vec<&str> = text.split_whitespace().collect();
     if said.len() != FIELDS.len() {

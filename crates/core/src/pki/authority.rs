@@ -177,5 +177,9 @@ fn subject(common_name: &str, organization: Option<&str>) -> DistinguishedName {
 /// time before 1980.
 fn now() -> Result<OffsetDateTime, PkiError> {
     let now = OffsetDateTime::now_utc();
-    if now.year() < 1980 { Err(PkiError::Clock(format!("the current time is {now}"))) } else { Ok(now) }
+    if now.year() < 1980 {
+        Err(PkiError::Clock(format!("the current time is {now}")))
+    } else {
+        Ok(now)
+    }
 }

@@ -5,9 +5,8 @@
 //! With only `previous`, both are trusted and the new one signs. Both together indicate a crash
 //! during the switch, which [`Tree::finish_exchange`] completes. All three steps are atomic.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use super::files;
 use super::tree::{Authorities, CLIENT_CA, PEER_CA, SERVER_CA, Tree, TreeError};

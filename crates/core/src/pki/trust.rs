@@ -197,8 +197,9 @@ fn check_named(
     let bad = |_| Error::InvalidCertificate(CertificateError::BadEncoding);
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(bad)?;
     let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let now = ASN1Time::from_timestamp(seconds)
-        .map_err(|_| Error::General("the system time is out of range for certificates".to_owned()))?;
+    let now = ASN1Time::from_timestamp(seconds).map_err(|_| {
+        Error::General("the system time is out of range for certificates".to_owned())
+    })?;
     if now < parsed.validity().not_before {
         return Err(CertificateError::NotValidYet.into());
     }

@@ -141,8 +141,9 @@ fn reads_as_something_else(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn texts_that_look_like_something_else_get_quotes() {

@@ -74,8 +74,10 @@ pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<Find
     let file: Arc<str> = file_name.into();
     let start = Mark { file: Arc::clone(&file), line: 1, column: 1 };
     if text.len() > YAML_BYTES_MAX {
-        let message =
-            format!("the file has {} bytes, which exceeds the limit of {YAML_BYTES_MAX}", text.len());
+        let message = format!(
+            "the file has {} bytes, which exceeds the limit of {YAML_BYTES_MAX}",
+            text.len()
+        );
         return (None, vec![start.finding(message)]);
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);

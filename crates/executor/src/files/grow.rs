@@ -6,14 +6,14 @@ use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_core::digest::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
 use super::{absolute, create_private, failed};
-use k3sup_rs_core::digest::Sha256;
 use crate::serve::blocking;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// The suffix added to the destination path to name a partial file.
 pub const PART_ENDING: &str = ".k3sup-part";
@@ -40,8 +40,10 @@ impl Grown {
         }
         match before {
             Some(grown) if grown.path == Path::new(&path) && grown.length == offset => Ok(grown),
-            _ => Err(HostError::other(format!("cannot continue the upload of {path} at offset {offset}"))
-                .hint("run again to restart the upload")),
+            _ => Err(HostError::other(format!(
+                "cannot continue the upload of {path} at offset {offset}"
+            ))
+            .hint("run again to restart the upload")),
         }
     }
 

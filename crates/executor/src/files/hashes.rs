@@ -10,10 +10,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_core::digest::Sha256;
+
 use super::look::hash_file;
 use super::{failed, make_private_directory, replace_private, unix_ms};
-use k3sup_rs_core::digest::Sha256;
-use k3sup_rs_cluster::protocol::error::HostResult;
 
 /// The minimum file size for caching. Hashing a smaller file is faster than writing a cache entry.
 const BYTES_MIN: u64 = 4 * 1024 * 1024;

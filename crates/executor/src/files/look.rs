@@ -6,13 +6,13 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, Inode, Observed, PathFacts, PathKind};
+use k3sup_rs_core::digest::Sha256;
 use rustix::fs::{Access, AtFlags, CWD, OFlags};
 
 use super::{Hashes, MODE_BITS, absolute, failed, lstat};
-use k3sup_rs_core::digest::Sha256;
 use crate::users;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, Inode, Observed, PathFacts, PathKind};
 
 /// The maximum number of entries in a recursive listing.
 const TREE_ENTRIES_MAX: usize = 100_000;
@@ -139,8 +139,9 @@ fn below(
 /// Returns the sorted paths that match `pattern`.
 pub(crate) fn glob(pattern: &str) -> HostResult<Vec<String>> {
     absolute(pattern)?;
-    let bad =
-        |error: ::glob::PatternError| HostError::other(format!("invalid pattern {pattern}: {error}"));
+    let bad = |error: ::glob::PatternError| {
+        HostError::other(format!("invalid pattern {pattern}: {error}"))
+    };
     // As in Python and the shell, `*` does not match a leading dot.
     let options = ::glob::MatchOptions {
         require_literal_leading_dot: true,

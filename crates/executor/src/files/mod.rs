@@ -19,19 +19,18 @@ use std::os::unix::fs::{
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
-
 pub use grow::PART_ENDING;
 pub(crate) use grow::{Grown, receive};
 pub use hashes::Hashes;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
 pub(crate) use look::{
     Digester, content, digest, glob, hash_file, names, part, space, stat, stat_by, tree,
 };
 pub(crate) use put::put;
+use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
 
 use crate::users;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
 
 /// The permission bits: `rwx` for user, group and others, plus setuid, setgid and sticky.
 const MODE_BITS: u32 = 0o7777;
@@ -181,7 +180,10 @@ pub(crate) fn make_directory(path: &str, mode: u32, owner: Owner) -> HostResult<
     match fs::metadata(path) {
         Ok(found) if found.is_dir() => {}
         Ok(_) => {
-            return Err(HostError::other(format!("{} exists but is not a directory", path.display())));
+            return Err(HostError::other(format!(
+                "{} exists but is not a directory",
+                path.display()
+            )));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return make_with_parents(path, mode, owner);
@@ -200,7 +202,9 @@ fn make_with_parents(path: &Path, mode: u32, owner: Owner) -> HostResult<()> {
         match DirBuilder::new().mode(0o700).create(directory) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => {}
-            Err(error) => return Err(HostError::io("create directory", directory.display(), &error)),
+            Err(error) => {
+                return Err(HostError::io("create directory", directory.display(), &error));
+            }
         }
         correct(directory, Some(mode), owner)?;
         sync_directory(parent(directory).unwrap_or(directory))?;
@@ -318,8 +322,9 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
 /// Renames a path within a file system. Never replaces an existing `to`.
 pub fn rename(from: &str, to: &str) -> HostResult<()> {
     let (from, to) = (absolute(from)?, absolute(to)?);
-    let taken =
-        || HostError::other(format!("cannot move {}: {} already exists", from.display(), to.display()));
+    let taken = || {
+        HostError::other(format!("cannot move {}: {} already exists", from.display(), to.display()))
+    };
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => {}
         Err(rustix::io::Errno::EXIST) => return Err(taken()),

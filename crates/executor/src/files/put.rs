@@ -6,6 +6,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HostError};
+use k3sup_rs_core::digest::Sha256;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -14,11 +17,8 @@ use super::{
     Hashes, MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
     temporary_beside,
 };
-use k3sup_rs_core::digest::Sha256;
 use crate::commands;
 use crate::serve::blocking;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HostError};
 
 /// A path that exists only if SELinux is enabled.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
@@ -217,8 +217,11 @@ fn copy(to: &mut File, from: &Path, sha256: &str, hashes: &Hashes, path: &Path) 
         if is_known(&source) {
             return Ok(());
         }
-        return Err(HostError::other(format!("{} changed while it was being copied", from.display()))
-            .hint("run again"));
+        return Err(HostError::other(format!(
+            "{} changed while it was being copied",
+            from.display()
+        ))
+        .hint("run again"));
     }
     let mut hasher = Sha256::default();
     each_chunk(&mut source, from, |bytes| {

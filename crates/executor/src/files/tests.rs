@@ -1,10 +1,10 @@
 use std::os::unix::fs::symlink;
 
 use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, FileContent, PathKind, SecretText};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use k3sup_rs_cluster::protocol::{Change, FileContent, PathKind, SecretText};
 
 fn text(path: &Path) -> String {
     path.to_str().unwrap().to_owned()
@@ -71,7 +71,9 @@ async fn a_file_that_is_replaced_keeps_its_selinux_label() {
     let path = directory.path().join("k3s");
     std::fs::write(&path, "old").unwrap();
     if rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty()).is_err() {
-        eprintln!("SKIPPED: setting SELinux labels requires root and a file system that supports them");
+        eprintln!(
+            "SKIPPED: setting SELinux labels requires root and a file system that supports them"
+        );
         return;
     }
     put(put_of(&path, FileContent::Bytes("new".into()), 0o755)).await.unwrap();
@@ -219,7 +221,9 @@ async fn a_part_that_belongs_elsewhere_is_refused_and_taken_off() {
     let refused = |grown: HostResult<Grown>| grown.err().unwrap().to_string();
     assert!(refused(grow(None, &part, 3, "two").await).contains("at offset 3"));
     let other = grow(None, &format!("{part}x"), 0, "one").await.unwrap();
-    assert!(refused(grow(Some(other), &part, 3, "two").await).contains("cannot continue the upload"));
+    assert!(
+        refused(grow(Some(other), &part, 3, "two").await).contains("cannot continue the upload")
+    );
     let nowhere = format!("{}/no/such{PART_ENDING}", text(dir.path()));
     assert!(grow(None, &nowhere, 0, "one").await.is_err());
 }
@@ -262,7 +266,10 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
                 .is_err()
         );
         exchange();
-        assert!(put(put_of(&path, grown(), 0o640)).await.is_err(), "a partial file from another session is rejected");
+        assert!(
+            put(put_of(&path, grown(), 0o640)).await.is_err(),
+            "a partial file from another session is rejected"
+        );
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "onetwo");
     assert_eq!(names_in(dir.path()), ["elsewhere", "long"]);

@@ -10,11 +10,11 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{DiskSpeed, HostError};
 use rustix::fs::FallocateFlags;
 
 use crate::files::absolute;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{DiskSpeed, HostError};
 
 /// The size of one write in bytes, as in the fio options above.
 const BLOCK_BYTES: usize = 2300;

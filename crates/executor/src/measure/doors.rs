@@ -6,13 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_cluster::protocol::{Door, Opened};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
-
-use k3sup_rs_cluster::protocol::{Door, Opened};
 
 /// The maximum lifetime of the listeners.
 const TIME_MAX: Duration = Duration::from_secs(120);
@@ -75,7 +74,10 @@ async fn open(door: &Door, greeting: &Arc<str>, keepers: &mut JoinSet<()>) -> st
 pub(super) fn socket_address(door: &Door) -> std::io::Result<SocketAddr> {
     let address: Result<IpAddr, _> = door.address.parse();
     let address = address.map_err(|_| {
-        std::io::Error::new(ErrorKind::InvalidInput, format!("{:?} is not an IP address", door.address))
+        std::io::Error::new(
+            ErrorKind::InvalidInput,
+            format!("{:?} is not an IP address", door.address),
+        )
     })?;
     Ok(SocketAddr::new(address, door.port))
 }

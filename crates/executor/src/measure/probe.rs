@@ -5,12 +5,12 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::protocol::{Door, Reached};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::doors::socket_address;
-use k3sup_rs_cluster::protocol::{Door, Reached};
 
 /// The number of connections to time. The fastest is reported, because the others may have waited
 /// for a CPU.
@@ -91,9 +91,10 @@ fn micros(begun: Instant) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::protocol::Opened;
+
     use super::*;
     use crate::measure::Doors;
-    use k3sup_rs_cluster::protocol::Opened;
 
     const LIMIT_MS: u64 = 20_000;
 

@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use crate::files;
 use k3sup_rs_cluster::protocol::Vitals;
+
+use crate::files;
 
 pub(super) fn read() -> Vitals {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();

@@ -1,12 +1,13 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::protocol::{Measure, Measured, ServiceAction};
+use k3sup_rs_cluster::protocol::{
+    CommandSpec, FileContent, LockHolder, Measure, Measured, ServiceAction,
+};
+use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
 
 use super::*;
-use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
-use k3sup_rs_cluster::protocol::{CommandSpec, FileContent, LockHolder};
 
 struct Caller {
     stream: DuplexStream,

@@ -4,10 +4,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::ASK_TIMEOUT_MS;
-use crate::lab::{Request, Response, call};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
+
+use super::ASK_TIMEOUT_MS;
+use crate::lab::{Request, Response, call};
 
 pub(super) async fn facts(root: &Path, name: &str) -> HostResult<ServiceFacts> {
     let request = Request::Status { name: name.to_owned() };

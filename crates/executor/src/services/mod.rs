@@ -7,9 +7,12 @@ mod systemd;
 
 use std::path::{Path, PathBuf};
 
-use crate::commands;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, Output, ServiceAction, ServiceFacts};
+use k3sup_rs_cluster::protocol::{
+    CommandSpec, HostError, HostErrorKind, Output, ServiceAction, ServiceFacts,
+};
+
+use crate::commands;
 
 /// The timeout for a service manager query, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 30_000;

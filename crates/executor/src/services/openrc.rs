@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use super::{ask, judge, run};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{ServiceAction, ServiceFacts};
+
+use super::{ask, judge, run};
 
 /// The runlevel whose services start at boot.
 const RUNLEVEL: &str = "default";

@@ -3,11 +3,12 @@
 
 use std::collections::HashMap;
 
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
+
 use super::sources::{SOURCES, fingerprint};
 use super::{ask, judge, run};
 use crate::files::unix_ms;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
 /// The unit properties to query (systemctl(1), `show`).
 const PROPERTIES: &str =
@@ -179,7 +180,10 @@ mod tests {
         assert_eq!(parse(unknown, 0), ServiceFacts::default());
         let failed = parse("LoadState=loaded\nActiveState=failed\n", 0);
         assert!(failed.exists && failed.failed && !failed.active);
-        assert!(!parse("UnitFileState=enabled-runtime\n", 0).enabled, "a runtime-enabled unit does not start after a reboot");
+        assert!(
+            !parse("UnitFileState=enabled-runtime\n", 0).enabled,
+            "a runtime-enabled unit does not start after a reboot"
+        );
         assert_eq!(seconds_to_ms("12.34"), Some(12_340));
     }
 }

@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, Method};
-use serde_json::Value as Json;
-
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::{KeyPairPem, tls};
 use k3sup_rs_core::secret::Secret;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, Method};
+use serde_json::Value as Json;
 
 /// The timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);

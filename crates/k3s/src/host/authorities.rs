@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use k3sup_rs_executor::files::rename;
-use k3sup_rs_core::pki::successor::successor;
-use k3sup_rs_core::pki::{KeyPairPem, files};
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_core::pki::successor::successor;
+use k3sup_rs_core::pki::{KeyPairPem, files};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_executor::files::rename;
 
 /// The file name prefixes of K3s's CAs under `server/tls`.
 const KINDS: [&str; 5] = ["server", "client", "request-header", "etcd/peer", "etcd/server"];

@@ -3,14 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
-use x509_parser::pem::Pem;
-
 use k3sup_rs_cluster::fence::{K3S_MARK, K3sMark};
-use k3sup_rs_cluster::view::{Datastore, DiskView};
-use k3sup_rs_core::pki::token;
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::view::{Datastore, DiskView};
+use k3sup_rs_core::pki::token;
+use sha2::{Digest, Sha256};
+use x509_parser::pem::Pem;
 
 /// The cluster ID used when the CA is missing from disk: the data belongs to a cluster that cannot
 /// be identified.
@@ -118,6 +117,10 @@ mod tests {
         put(root, "server/db/etcd/tombstone", "");
         assert!(seen().unwrap().removed);
         fs::remove_file(root.join("server/tls/server-ca.crt")).unwrap();
-        assert_eq!(seen().unwrap().cluster_id, "unknown", "data without a CA is still reported, so it is never overwritten");
+        assert_eq!(
+            seen().unwrap().cluster_id,
+            "unknown",
+            "data without a CA is still reported, so it is never overwritten"
+        );
     }
 }

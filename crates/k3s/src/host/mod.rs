@@ -19,17 +19,14 @@ mod wal;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use serde_json::Value as Json;
-
+pub use disk::disk;
 use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_executor::commands;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, ServiceAction};
-
 use k3sup_rs_cluster::restore::LogEnd;
-
-pub use disk::disk;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_executor::commands;
+use serde_json::Value as Json;
 pub use store::tls_files as store_tls_files;
 
 /// The timeout for one API request, in milliseconds. It allows for a slow process start.
@@ -73,9 +70,9 @@ pub async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::HandOverK3s`].
 pub async fn hand_over(node: &K3sNode) -> HostResult<()> {
-    store::hand_over(&node.data_dir)
-        .await
-        .map_err(|why| HostError::other(format!("cannot transfer leadership to another server: {why}")))
+    store::hand_over(&node.data_dir).await.map_err(|why| {
+        HostError::other(format!("cannot transfer leadership to another server: {why}"))
+    })
 }
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sLogEnd`]. Blocks the thread.
@@ -86,8 +83,7 @@ pub fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sStoreHash`].
 pub async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
-    let failed =
-        |why: String| HostError::other(format!("cannot get the store hash: {why}"));
+    let failed = |why: String| HostError::other(format!("cannot get the store hash: {why}"));
     store::hash(data_dir, revision).await.map_err(failed)
 }
 
@@ -248,7 +244,8 @@ pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
 /// Removes a member directly from the store, if it exists.
 async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
     let Some(number) = number_of(node, member).await? else { return Ok(()) };
-    let by_hand = "you can also run `etcdctl member remove` with the certificates in server/tls/etcd";
+    let by_hand =
+        "you can also run `etcdctl member remove` with the certificates in server/tls/etcd";
     store::remove(&node.data_dir, number).await.map_err(|why| format!("{why}; {by_hand}"))
 }
 

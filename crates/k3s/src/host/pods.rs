@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
+use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::{POD_PROBES_AT_ONCE, PodProbe};
 use serde_json::{Value as Json, json};
 
 use super::{POLL_INTERVAL, api};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{POD_PROBES_AT_ONCE, PodProbe};
 
 /// The probe's namespace, which always exists and which admission policies usually exempt.
 const NAMESPACE: &str = "/api/v1/namespaces/kube-system";
@@ -189,7 +189,9 @@ async fn last_warning(server: &K3sNode, uid: &str) -> String {
     let warnings = items(&events).filter(|event| text(event, "/type") == "Warning");
     match warnings.max_by_key(|event| text(event, "/lastTimestamp")) {
         Some(event) => format!("{}: {}", text(event, "/reason"), text(event, "/message")),
-        None => "the pod sandbox did not start in time, and the kubelet reports no error".to_owned(),
+        None => {
+            "the pod sandbox did not start in time, and the kubelet reports no error".to_owned()
+        }
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use k3sup_rs_executor::installed_k3s::Disk;
 use k3sup_rs_cluster::k3s::installed::{Files, Installed, find};
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_executor::installed_k3s::Disk;
 
 /// Returns the installation of `node` with all effective settings: flags, environment,
 /// configuration file and all drop-ins. Blocks the thread.
@@ -36,8 +36,9 @@ impl Files for WithOwnDropIns {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+
+    use super::*;
 
     #[test]
     fn flags_environment_and_our_drop_ins_count_on_an_adopted_server() {

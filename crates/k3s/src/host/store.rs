@@ -5,12 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::FutureExt;
+use k3sup_rs_executor::ports;
+use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
+    Member as StoreMember, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest,
+    StatusRequest, StatusResponse,
+};
 use serde_json::{Value as Json, json};
 
 use super::view::{Health, Member};
-use k3sup_rs_executor::ports;
-use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
-use k3sup_rs_store::rpc::pb::etcdserverpb::{Member as StoreMember, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest, StatusRequest, StatusResponse};
 
 /// The timeout for a request to one member.
 const TIMEOUT: Duration = Duration::from_secs(3);

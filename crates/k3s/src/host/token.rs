@@ -8,17 +8,17 @@
 use std::path::Path;
 use std::time::Duration;
 
+use k3sup_rs_cluster::k3s::token::short_hash;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::token::SERVER_USER;
+use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::http::{Connector, basic};
 use zeroize::Zeroizing;
 
 use super::store;
-use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_core::error::chain;
-use k3sup_rs_node::node::http::{Connector, basic};
-use k3sup_rs_core::pki::token::SERVER_USER;
-use k3sup_rs_core::pki::{Token, tls};
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_core::secret::Secret;
 
 /// The path of the server's token rotation endpoint (`pkg/server/handlers/router.go`).
 const PATH: &str = "/v1-k3s/token";
@@ -37,18 +37,21 @@ pub async fn hash(data_dir: &str) -> HostResult<String> {
     if !there("server/db/etcd/member") || !there("server/tls/etcd/client.crt") {
         return Ok(short_hash(&kept(data_dir)?));
     }
-    let failed = |why| HostError::other(format!("cannot read the token hash from the store: {why}"));
+    let failed =
+        |why| HostError::other(format!("cannot read the token hash from the store: {why}"));
     let keys = store::bootstrap_keys(data_dir).await.map_err(failed)?;
     match keys.as_slice() {
         [key] => Ok(key.clone()),
         [] => Err(HostError::other("the store has no K3s bootstrap data")),
         several => {
             let several = several.join(", ");
-            Err(HostError::other(format!("the store has bootstrap data for multiple tokens: {several}"))
-                .hint(
-                    "remove the obsolete token's /bootstrap/… key with etcdctl, then run \
+            Err(HostError::other(format!(
+                "the store has bootstrap data for multiple tokens: {several}"
+            ))
+            .hint(
+                "remove the obsolete token's /bootstrap/… key with etcdctl, then run \
                          the command again",
-                ))
+            ))
         }
     }
 }
@@ -80,11 +83,14 @@ async fn put(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
         // K3s authenticates with the token that it was started with, but a rotation writes the
         // token file first.
         401 | 403 => Err(failed("the server rejects the token stored on its own disk".to_owned())
-            .hint("an earlier attempt was interrupted: restart K3s on this server, then run the \
-                 command again")),
-        404 => Err(failed("the running K3s does not support token rotation".to_owned())
-            .hint("the running K3s may be older than the installed binary; `k3sup-rs restart` \
-                 starts the newer one")),
+            .hint(
+                "an earlier attempt was interrupted: restart K3s on this server, then run the \
+                 command again",
+            )),
+        404 => Err(failed("the running K3s does not support token rotation".to_owned()).hint(
+            "the running K3s may be older than the installed binary; `k3sup-rs restart` \
+                 starts the newer one",
+        )),
         status => Err(failed(format!("status {status}: {}", said(&answer.text())))
             .hint("restart K3s on this server, then run the command again")),
     }

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value as Json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_store::rpc::pb::etcdserverpb::StatusResponse;
+use serde_json::Value as Json;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The prefix of the labels that give a node's roles.
 const ROLE_LABEL: &str = "node-role.kubernetes.io/";
@@ -318,10 +317,10 @@ fn text<'a>(value: &'a Json, path: &str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
     use serde_json::json;
 
     use super::*;
-    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 
     fn asked() -> K3sNode {
         Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1")

@@ -9,9 +9,8 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use prost::Message;
-
 use k3sup_rs_cluster::restore::LogEnd;
+use prost::Message;
 
 /// The directory of the WAL segments, relative to K3s's data directory.
 const SEGMENTS: &str = "server/db/etcd/member/wal";

@@ -3,12 +3,12 @@
 //! The kubelet's `failCgroupV1` exists since Kubernetes 1.31 and is on by default since 1.35
 //! (KEP-5573).
 
-use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
-use k3sup_rs_distribution::settings::said;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::settings::said;
 use k3sup_rs_distribution::{RunHost, RunState};
 
 use super::ReleasePlanner;
@@ -29,10 +29,7 @@ impl ReleasePlanner<'_> {
     ///
     /// # Errors
     /// Returns an error, before anything is changed, if a kubelet would not start.
-    pub(crate) async fn refuse_cgroup_v1(
-        &mut self,
-        applies_settings: bool,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn refuse_cgroup_v1(&mut self, applies_settings: bool) -> Result<(), Failure> {
         let search = |host| self.cgroup_v1_upgrade(host).map(settings_search).into_iter().collect();
         let searches: Vec<Vec<Read>> = self.run.hosts().into_iter().map(search).collect();
         if searches.iter().all(Vec::is_empty) {
@@ -47,7 +44,8 @@ impl ReleasePlanner<'_> {
             }
             !settings.iter().any(|text| accepts_cgroup_v1(text))
         };
-        let refused: Vec<&str> = self.run.hosts().into_iter().filter(is_refused).map(|host| host.name).collect();
+        let refused: Vec<&str> =
+            self.run.hosts().into_iter().filter(is_refused).map(|host| host.name).collect();
         if refused.is_empty() {
             return Ok(());
         }
@@ -90,7 +88,8 @@ fn settings_search(layout: &Layout) -> Read {
 
 /// Returns the result of [`settings_search`] and the kubelet arguments of the host's service.
 fn installed_settings(run: &dyn RunState, host: &str, layout: &Layout) -> Vec<String> {
-    let installations = run.host(host).and_then(|host| host.facts).into_iter().flat_map(|facts| &facts.k3s);
+    let installations =
+        run.host(host).and_then(|host| host.facts).into_iter().flat_map(|facts| &facts.k3s);
     let own = installations.filter(|installed| installed.service == layout.service);
     let mut settings: Vec<String> = own
         .filter_map(|installed| installed.settings.get("kubelet-arg"))

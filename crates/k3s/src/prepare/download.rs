@@ -13,13 +13,12 @@ use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use k3sup_rs_core::digest::Sha256;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-
-use k3sup_rs_core::digest::Sha256;
 
 /// The timeout for connecting, and for each chunk of a response.
 const STEP_TIME: Duration = Duration::from_secs(60);
@@ -169,7 +168,9 @@ impl Downloads {
             let (sum, name) = line.split_once(char::is_whitespace)?;
             (name.trim().trim_start_matches('*') == file).then(|| sum.to_owned())
         };
-        text.lines().find_map(of_file).ok_or_else(|| failed(url, format!("the checksum list has no entry for {file}")))
+        text.lines()
+            .find_map(of_file)
+            .ok_or_else(|| failed(url, format!("the checksum list has no entry for {file}")))
     }
 
     /// Downloads `url` into `file` and returns its SHA-256.
@@ -202,7 +203,12 @@ impl Downloads {
             match location(&answer) {
                 Some(next) => at = next,
                 None if answer.status() == StatusCode::OK => return Ok(answer),
-                None => return Err(failed(&at, format!("the server responded with {}", answer.status()))),
+                None => {
+                    return Err(failed(
+                        &at,
+                        format!("the server responded with {}", answer.status()),
+                    ));
+                }
             }
         }
         Err(failed(url, "too many redirects"))

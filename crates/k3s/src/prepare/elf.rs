@@ -26,7 +26,9 @@ pub(super) fn mismatch(header: &[u8], architecture: &str) -> Option<String> {
             let name = names.first().copied().unwrap_or_default();
             Some(format!("it is built for {name}, but the host is {architecture}"))
         }
-        None => Some(format!("it is built for machine {number:#x}, but the host is {architecture}")),
+        None => {
+            Some(format!("it is built for machine {number:#x}, but the host is {architecture}"))
+        }
     }
 }
 

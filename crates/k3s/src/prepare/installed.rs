@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-
-use k3sup_rs_cluster::k3s::installed::{Installed, Settings};
 use k3sup_rs_ansible::inventory::is_secret_name;
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::k3s::installed::{Installed, Settings};
+use serde_json::json;
 
 /// The settings that are never compared: the run decides how a node finds and joins its cluster,
 /// and cluster secrets stay where they are.

@@ -11,21 +11,21 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value as Json, json};
-
-use crate::node::said_role;
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{Distribution, Role, kept};
+use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_cluster::snapshots::endpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
+use serde_json::{Map, Value as Json, json};
 pub use source::{Named, k3s_named, k3s_newest};
 use source::{Said, Sources};
 pub use supervisor::k3s_supervisor;
 use versions::Choice;
 pub use versions::planned_versions;
-use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
+
+use crate::node::said_role;
 
 const K3S: Distribution = Distribution::K3s;
 
@@ -140,8 +140,7 @@ impl<'a> ReleasePlanner<'a> {
         let engine = self.run.engine();
         let mut hosts = Vec::new();
         for (host, vars) in self.run.hosts_with_vars() {
-            let (Some(facts), Some(role @ (Role::Server | Role::Agent))) =
-                (host.facts, host.role)
+            let (Some(facts), Some(role @ (Role::Server | Role::Agent))) = (host.facts, host.role)
             else {
                 continue;
             };
@@ -309,5 +308,4 @@ mod tests {
         let alike = [host("s1", &json!({}), ""), host("s2", &json!({}), "")];
         assert!(check(&alike).is_ok() && differences(&alike).is_empty());
     }
-
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use serde_json::{Value as Json, json};
 
 use super::download::{DownloadError, Downloads};
 use super::elf;
 use super::versions::Choice;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
 
 /// The default for `k3s_artifact_url`.
 const ARTIFACT_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
@@ -65,8 +65,10 @@ impl Said {
         let given = files.iter().chain(&releases).filter(|given| **given).count();
         // A directory may be combined with a version, which then describes its content.
         if given > 1 && !(given == 2 && said.bin_dir.is_some() && said.version.is_some()) {
-            return Err("set only one of `k3s_binary`, `k3s_bin_dir`, `k3s_version` and `k3s_channel`"
-                .to_owned());
+            return Err(
+                "set only one of `k3s_binary`, `k3s_bin_dir`, `k3s_version` and `k3s_channel`"
+                    .to_owned(),
+            );
         }
         if said.on_hosts && said.version.is_none() {
             return Err("`k3s_download: hosts` needs `k3s_version`".to_owned());
@@ -131,7 +133,8 @@ impl Sources {
             (None, Some(version)) => Named::Release(version.clone()),
             (Some(_), Some(version)) => Named::File(Some(version.clone())),
             (Some(path), None) => {
-                let says = |path: &PathBuf| k3sup_rs_core::version::of_k3s(&std::fs::read(path).ok()?);
+                let says =
+                    |path: &PathBuf| k3sup_rs_core::version::of_k3s(&std::fs::read(path).ok()?);
                 Named::File(self.files.entry(path).or_insert_with_key(says).clone())
             }
         })
@@ -373,7 +376,9 @@ mod tests {
         assert_eq!(resolved(&map, "x86_64").await.unwrap()["binary"], x86["binary"]);
         let none = resolved(&map, "aarch64").await.unwrap_err();
         assert_eq!(none, "`k3s_binary` has no entry for aarch64");
-        assert!(resolved(&by_dir, "armv7l").await.unwrap_err().contains("k3s-armhf does not exist"));
+        assert!(
+            resolved(&by_dir, "armv7l").await.unwrap_err().contains("k3s-armhf does not exist")
+        );
         for none in ["riscv64", "s390x"] {
             let refused = resolved(&by_dir, none).await.unwrap_err();
             assert!(refused.contains(&format!("no K3s for {none}")), "{refused}");

@@ -1,10 +1,10 @@
 //! The address at which commands on a K3s server reach that server's supervisor.
 
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_distribution::settings::{said, server_port, server_url};
 use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::Facts;
+use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_distribution::settings::{said, server_port, server_url};
 
 /// Returns the supervisor's `address:port` if it is not the node's address with the inventory's port.
 ///

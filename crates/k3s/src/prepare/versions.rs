@@ -2,19 +2,19 @@
 //! version unless the inventory pins another, and a new node gets the version of the others.
 //! Decisions are based on what the hosts report.
 
-use serde_json::Value as Json;
-
-use super::{Host, ReleasePlanner};
-use crate::K3sReads;
-use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
-use super::source::{Named, Sources};
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, Store, Version, is_newer};
 use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
+use serde_json::Value as Json;
+
+use super::source::{Named, Sources};
+use super::{Host, ReleasePlanner};
+use crate::K3sReads;
 
 /// The timeout for `k3s --version`, in milliseconds.
 const VERSION_MS: u64 = 30_000;
@@ -83,7 +83,9 @@ fn question(layout: &Layout) -> Read {
 ///
 /// # Errors
 /// Returns an error if the settings are invalid or no K3s binary is available.
-pub async fn planned_versions(run: &mut dyn RunState) -> Result<(Store, Vec<NodeVersion>), Failure> {
+pub async fn planned_versions(
+    run: &mut dyn RunState,
+) -> Result<(Store, Vec<NodeVersion>), Failure> {
     let mut planner = ReleasePlanner::new(run);
     let hosts = planner.k3s_hosts()?;
     let external = planner.uses_external_datastore(&hosts);
@@ -143,7 +145,12 @@ impl ReleasePlanner<'_> {
     ///
     /// # Errors
     /// Returns an error, before anything is changed, if a version change is not allowed.
-    pub(super) fn judge_k3s(&self, hosts: &[Host], choices: &[Choice], external: bool) -> Result<(), Failure> {
+    pub(super) fn judge_k3s(
+        &self,
+        hosts: &[Host],
+        choices: &[Choice],
+        external: bool,
+    ) -> Result<(), Failure> {
         // The versions that a restore installs were checked before the cluster was stopped.
         if self.run.is_past_fence() {
             return Ok(());
@@ -174,8 +181,7 @@ impl ReleasePlanner<'_> {
             to: choice.version().map(str::to_owned),
         });
         let nodes = self.run.cluster_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
-        let is_other =
-            |name: &str| !hosts.iter().any(|host| self.node_name(&host.name) == name);
+        let is_other = |name: &str| !hosts.iter().any(|host| self.node_name(&host.name) == name);
         let others = nodes.iter().filter(|node| node.ready && is_other(&node.name));
         let others = others.map(|node| NodeVersion {
             node: node.name.clone(),
@@ -229,8 +235,7 @@ impl ReleasePlanner<'_> {
         let Some(host) = self.run.host(name) else {
             return Found::default();
         };
-        let asked =
-            host.layout.and_then(|layout| self.run.observed(name, &question(layout)));
+        let asked = host.layout.and_then(|layout| self.run.observed(name, &question(layout)));
         let said = match asked {
             Some(Observed::Output(output)) => k3sup_rs_core::version::of_k3s(&output.stdout),
             _ => None,
@@ -260,7 +265,8 @@ impl ReleasePlanner<'_> {
 
     /// Returns the type of the cluster's datastore.
     fn k3s_store(&self, external: bool) -> Store {
-        let mut disks = self.run.hosts().into_iter().filter_map(|host| self.k3s_disk(host)).peekable();
+        let mut disks =
+            self.run.hosts().into_iter().filter_map(|host| self.k3s_disk(host)).peekable();
         let is_other =
             disks.peek().is_some() && disks.all(|disk| disk.datastore != Datastore::Etcd);
         if external || is_other { Store::Other } else { Store::Etcd }
@@ -269,7 +275,8 @@ impl ReleasePlanner<'_> {
 
 /// Builds the error for servers that have data but no detectable K3s version.
 fn unknown() -> Failure {
-    let message = "the servers have cluster data, but no K3s binary remains from which to read its version";
+    let message =
+        "the servers have cluster data, but no K3s binary remains from which to read its version";
     Failure::new(ExitCode::Refused, message).hint(
         "set `k3s_version` in the inventory to the version that the cluster ran; nothing \
              was changed",

@@ -6,18 +6,17 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use k3sup_rs_cluster::protocol::ServiceFacts;
+use k3sup_rs_executor::lab::ROOT_VARIABLE;
 use rustix::process::Signal;
 use tokio::net::UnixDatagram;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
-use crate::LabError;
-use k3sup_rs_executor::lab::ROOT_VARIABLE;
 use crate::paths::HostPaths;
 use crate::process::{Process, end_group};
-use crate::unit;
 use crate::unit::{Restart, Unit};
-use k3sup_rs_cluster::protocol::ServiceFacts;
+use crate::{LabError, unit};
 
 /// The lifecycle phase of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,7 +84,9 @@ impl Service {
 
     /// Runs the `ExecReload` command of the unit file at `path`.
     pub(super) async fn reload(&self, path: &Path) -> Result<(), String> {
-        let Some(pid) = self.state.borrow().pid else { return Err("the service is not running".to_owned()) };
+        let Some(pid) = self.state.borrow().pid else {
+            return Err("the service is not running".to_owned());
+        };
         let unit = unit::read(path).map_err(|error| error.to_string())?;
         let mut words = unit.reload.iter().map(|word| word.replace("$MAINPID", &pid.to_string()));
         let Some(program) = words.next() else {

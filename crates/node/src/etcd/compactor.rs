@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::config::Retention;
 use k3sup_rs_store::raft::api::Consensus;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, Revision};
+use tokio::time::Instant;
+
+use super::config::Retention;
 
 /// The check interval in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);

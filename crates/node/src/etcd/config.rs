@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
+use k3sup_rs_store::rpc::{Access, Limits, Login};
+
 use super::duration;
 use super::source::Values;
 use super::tokens::AuthToken;
 use super::urls::{Url, texts};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use crate::node::config::etcd::EtcdArgs;
-use k3sup_rs_store::rpc::{Access, Limits, Login};
 
 /// etcd's default peer URL.
 const PEER_URL: &str = "http://localhost:2380";
@@ -201,7 +202,9 @@ impl Config {
         }
         let tls = self.listen_peers.iter().any(|url| url.tls);
         if self.listen_peers.iter().any(|url| url.tls != tls) {
-            return Err(values.bad("listen-peer-urls", "mixing http and https URLs is not supported"));
+            return Err(
+                values.bad("listen-peer-urls", "mixing http and https URLs is not supported")
+            );
         }
         self.etcd.check().map_err(|why| Failure::new(ExitCode::BadInput, why))
     }
@@ -311,8 +314,8 @@ fn quota(values: &Values) -> Result<u64, Failure> {
 fn login(values: &Values) -> Result<Login, Failure> {
     let cost = values.number("bcrypt-cost")?;
     let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
-    let bcrypt_cost =
-        bcrypt_cost.ok_or_else(|| values.bad("bcrypt-cost", format!("{cost} is not between 4 and 31")))?;
+    let bcrypt_cost = bcrypt_cost
+        .ok_or_else(|| values.bad("bcrypt-cost", format!("{cost} is not between 4 and 31")))?;
     let seconds = values.number("auth-token-ttl")?;
     if seconds == 0 {
         return Err(values.bad("auth-token-ttl", "must be above 0"));
@@ -382,10 +385,10 @@ fn versions(values: &Values) -> Result<Versions, Failure> {
         ("" | "TLS1.2", "" | "TLS1.3") => Ok(Versions::Both),
         ("" | "TLS1.2", "TLS1.2") => Ok(Versions::Tls12),
         ("TLS1.3", "" | "TLS1.3") => Ok(Versions::Tls13),
-        _ => {
-            Err(values
-                .bad("tls-min-version", format!("`{min}` to `{max}` is not a valid range within TLS1.2 to TLS1.3")))
-        }
+        _ => Err(values.bad(
+            "tls-min-version",
+            format!("`{min}` to `{max}` is not a valid range within TLS1.2 to TLS1.3"),
+        )),
     }
 }
 

@@ -4,12 +4,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
 use k3sup_rs_core::error::{ExitCode, Failure};
-use crate::node::identity::hex_number;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
+use serde::{Deserialize, Serialize};
+
+use crate::node::identity::hex_number;
 
 /// The newest format that this version can read.
 const FORMAT: u32 = 1;

@@ -1,9 +1,8 @@
 //! Derives cluster and member IDs from the URLs and the cluster token exactly as etcd does
 //! (`server/etcdserver/api/membership`), so the same configuration gives the same IDs.
 
-use sha1::{Digest, Sha1};
-
 use k3sup_rs_store::store::types::{ClusterId, MemberId};
+use sha1::{Digest, Sha1};
 
 /// Returns the ID of a member of a new cluster.
 pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {

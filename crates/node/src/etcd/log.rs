@@ -5,6 +5,7 @@ use std::fmt;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
 
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Map, Value as Json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -17,7 +18,6 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::config::LogConfig;
-use k3sup_rs_core::error::{ExitCode, Failure};
 
 /// Initializes logging for this process.
 ///

@@ -3,17 +3,18 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::fs::{remove_dir_all, sync_dir};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_store::raft::reset;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, Revision};
+
 use super::config::Config;
 use super::data::{DataDir, PART};
 use super::server::begin;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use crate::node::database::HashCheck;
 use crate::node::snapshots::load::load;
-use k3sup_rs_core::pki::files;
-use k3sup_rs_store::raft::reset;
-use k3sup_rs_core::fs::{remove_dir_all, sync_dir};
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{Command, Revision};
 
 /// The options of a restore.
 #[derive(Clone, Debug)]

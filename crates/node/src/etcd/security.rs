@@ -6,20 +6,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::authority::{Authority, Leaf, Purpose};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::tls::{ALPN_HTTP, ClientAuth, Roots, Shown};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, files, tls};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::{Identify, PeerClaim, PeerTls};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 
 use super::config::{Security, Versions};
 use super::urls::Url;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::node::records::unix_now;
-use k3sup_rs_core::pki::authority::{Authority, Leaf, Purpose};
-use k3sup_rs_core::pki::inspect::Facts;
-use k3sup_rs_core::pki::tls;
-use k3sup_rs_core::pki::tls::{ALPN_HTTP, ClientAuth, Roots, Shown};
-use k3sup_rs_core::pki::{KeyPairPem, PkiError, files};
-use k3sup_rs_store::raft::{Identify, PeerClaim, PeerTls};
-use k3sup_rs_core::secret::Secret;
 
 /// The interval at which the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -142,7 +141,10 @@ impl Armed {
                 }
                 // The files may be only partly written.
                 Err(failure) => {
-                    tracing::warn!("cannot reload the certificates, keeping the previous ones: {}", failure.message);
+                    tracing::warn!(
+                        "cannot reload the certificates, keeping the previous ones: {}",
+                        failure.message
+                    );
                 }
             }
         }

@@ -6,33 +6,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::fs::remove_dir_all;
+use k3sup_rs_core::pki::files;
+use k3sup_rs_store::raft::api::Consensus;
+use k3sup_rs_store::raft::reset::Source;
+use k3sup_rs_store::raft::{About, PeerTls, RaftNode, RaftOptions, Timing, reset, who_is_there};
+use k3sup_rs_store::rpc;
+use k3sup_rs_store::rpc::metrics::Metrics;
+use k3sup_rs_store::rpc::{Entrance, Offer, Tokens, member};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
 use rand::seq::IndexedRandom as _;
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::compactor;
 use super::config::Config;
 use super::data::{DataDir, Identity, PART};
-use super::ids;
 use super::security::Armed;
 use super::urls::Url;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use super::{compactor, ids};
 use crate::node::disk::{self, StoreDisk};
 use crate::node::host::check_ports;
 use crate::node::records::unix_now;
-use k3sup_rs_core::pki::files;
-use k3sup_rs_store::raft::api::Consensus;
-use k3sup_rs_store::raft::reset;
-use k3sup_rs_store::raft::reset::Source;
-use k3sup_rs_store::raft::{About, PeerTls, RaftNode, RaftOptions, Timing, who_is_there};
-use k3sup_rs_store::rpc::metrics::Metrics;
-use k3sup_rs_store::rpc;
-use k3sup_rs_store::rpc::{Entrance, Offer, Tokens, member};
-use k3sup_rs_core::fs::remove_dir_all;
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
 
 /// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::flags::{FLAGS, Flag, Kind, Use, find};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Node, Value};
+
+use super::flags::{FLAGS, Flag, Kind, Use, find};
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -260,12 +261,15 @@ fn take(values: &mut Values, name: &str, node: &Node) -> Result<(), yaml::Findin
         Value::Float(value) => value.to_string(),
         Value::Seq(items) if flag.kind == Kind::List => {
             let texts = items.iter().map(|item| {
-                item.as_str().ok_or_else(|| item.finding(format!("`{name}` must be a list of strings")))
+                item.as_str()
+                    .ok_or_else(|| item.finding(format!("`{name}` must be a list of strings")))
             });
             texts.collect::<Result<Vec<_>, _>>()?.join(",")
         }
         Value::Seq(_) | Value::Map(_) => {
-            return Err(node.finding(format!("`{name}` must be a single value, found {}", node.kind())));
+            return Err(
+                node.finding(format!("`{name}` must be a single value, found {}", node.kind()))
+            );
         }
     };
     values.put(flag, text, Origin::File(node.mark.to_string()));

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use k3sup_rs_core::error::Failure;
+
 use super::config::{Config, Retention, Versions};
 use super::source::{Values, gather};
 use super::{flags, ids};
-use k3sup_rs_core::error::Failure;
 
 fn values(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Values, Failure> {
     let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();

@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::duration;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_store::rpc::Tokens;
 use k3sup_rs_store::rpc::jwt::{Jwt, JwtOptions, Method};
+
+use super::duration;
 
 /// The default lifetime of a JWT (etcd's `DefaultTTL`).
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
@@ -64,7 +65,9 @@ impl AuthToken {
         let jwt = Jwt::open(options)
             .map_err(|error| Failure::new(ExitCode::BadInput, format!("--auth-token: {error}")))?;
         if jwt.only_checks() {
-            tracing::info!("tokens are only verified: without priv-key, users cannot log in on this member");
+            tracing::info!(
+                "tokens are only verified: without priv-key, users cannot log in on this member"
+            );
         }
         Ok(Tokens::Signed(Arc::new(jwt)))
     }

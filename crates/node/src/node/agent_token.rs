@@ -2,12 +2,13 @@
 //! updated only when a server starts with a different token than at its last start. A plain restart
 //! changes nothing, so no server reverts to the old token while a new one is rolled out.
 
+use k3sup_rs_core::secret::Secret;
+
 use super::config::ServerConfig;
 use super::context::Context;
 use super::join::plain;
 use super::records::Settings;
 use super::secrets;
-use k3sup_rs_core::secret::Secret;
 
 /// Publishes this server's configured agent token to the cluster if it changed, then writes the
 /// file.

@@ -1,8 +1,9 @@
 //! Decides how a server starts, from its data on disk and its configuration. Performs no I/O.
 
+use k3sup_rs_core::pki::{Token, TokenError};
+
 use super::config::ServerConfig;
 use super::identity::{Identity, Phase};
-use k3sup_rs_core::pki::{Token, TokenError};
 
 /// The way in which a server starts.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,16 +7,16 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
-
-use super::config::ServerConfig;
-use super::identity::DataDir;
+use k3sup_rs_core::fs::remove_file;
 use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
 use k3sup_rs_core::pki::tree::Leaves;
 use k3sup_rs_core::pki::{Token, files};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::fs::remove_file;
+use serde_json::json;
+
+use super::config::ServerConfig;
+use super::identity::DataDir;
 
 /// Writes the cluster token. This happens before any other cluster data is written.
 pub fn write_token(data: &DataDir, ca: &str, password: &Secret) -> io::Result<()> {

@@ -8,15 +8,16 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::view::{ClusterView, DiskView};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, Tree, files, tls};
+use k3sup_rs_core::secret::Secret;
+
 use super::http::{Answer, Connector, HttpError};
 use super::identity::DataDir;
 use super::keys::Standing;
 use super::snapshots::api::SnapshotRequest;
 use super::supervisor::rotation::{CaStep, Stage, TokenRotate};
 use super::wire::Sent;
-use k3sup_rs_cluster::view::{ClusterView, DiskView};
-use k3sup_rs_core::pki::{KeyPairPem, PkiError, Tree, files, tls};
-use k3sup_rs_core::secret::Secret;
 
 /// The timeout for one request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_store::raft::api::{Consensus, RaftStatus};
+use k3sup_rs_store::store::state::State;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -15,8 +17,6 @@ use super::keys::Keys;
 use super::records::{Records, unix_now};
 use super::secrets::Guard;
 use super::snapshots::keeper::Keeper;
-use k3sup_rs_store::raft::api::{Consensus, RaftStatus};
-use k3sup_rs_store::store::state::State;
 
 /// The interval at which a server records the heartbeats that it received, and at which an agent
 /// sends one.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-
-use super::database;
+use k3sup_rs_core::fs::create_private_file;
 use k3sup_rs_store::raft::{CHECKPOINT, CheckpointHandle, Observer, Observers};
 use k3sup_rs_store::rpc::disk::Disk;
 use k3sup_rs_store::rpc::metrics::Metrics;
-use k3sup_rs_core::fs::create_private_file;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{ClusterId, MemberId};
+
+use super::database;
 
 /// A member's files under the store directory.
 pub struct StoreDisk {

@@ -5,6 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
+use k3sup_rs_core::pki::tree::{Leaves, Owner};
+use k3sup_rs_core::pki::{Token, Tree};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::CheckpointHandle;
+use k3sup_rs_store::raft::api::{Applied, Consensus, ConsensusError, LeaseView, RaftStatus};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, LeaseId, MemberId, MemberRecord};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -16,13 +23,6 @@ use super::keys::Keys;
 use super::records::Settings;
 use super::secrets;
 use super::snapshots::keeper::Keeper;
-use k3sup_rs_core::pki::tree::{Leaves, Owner};
-use k3sup_rs_core::pki::{Token, Tree};
-use k3sup_rs_store::raft::CheckpointHandle;
-use k3sup_rs_store::raft::api::{Applied, Consensus, ConsensusError, LeaseView, RaftStatus};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{Command, LeaseId, MemberId, MemberRecord};
 
 /// A fake consensus for a single member.
 pub(crate) struct Alone {

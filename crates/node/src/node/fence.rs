@@ -3,12 +3,13 @@
 
 use std::io;
 
-use super::identity::DataDir;
-use super::records::unix_now;
 use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, Stage};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_store::store::types::ClusterId;
+
+use super::identity::DataDir;
+use super::records::unix_now;
 
 /// Reads the fence, if there is one.
 ///
@@ -33,8 +34,11 @@ pub fn write(data: &DataDir, fence: &Fence) -> io::Result<()> {
 pub fn check(data: &DataDir) -> Result<(), Failure> {
     let path = data.path().join(FENCE);
     let fence = read(data).map_err(|error| {
-        Failure::new(ExitCode::Refused, format!("this server is fenced, but its fence file cannot be read: {error}"))
-            .hint("run the restore again, or `k3sup-rs restore --rollback`")
+        Failure::new(
+            ExitCode::Refused,
+            format!("this server is fenced, but its fence file cannot be read: {error}"),
+        )
+        .hint("run the restore again, or `k3sup-rs restore --rollback`")
     })?;
     match fence {
         Some(fence) if fence.is_closed() => Err(Failure::new(

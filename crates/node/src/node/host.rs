@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use k3sup_rs_core::error::{ExitCode, Failure};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, setrlimit, umask};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -10,7 +11,6 @@ use tracing_subscriber::EnvFilter;
 
 use super::config::NodeConfig;
 use super::wire::About;
-use k3sup_rs_core::error::{ExitCode, Failure};
 
 /// Returns the binary's version, as shown for nodes.
 pub fn version() -> String {

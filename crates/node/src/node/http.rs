@@ -9,14 +9,13 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
+use k3sup_rs_core::secret::Secret;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
-
-use k3sup_rs_core::secret::Secret;
 
 /// The maximum size of a response body, in bytes.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;

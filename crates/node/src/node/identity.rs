@@ -6,11 +6,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
 use k3sup_rs_cluster::view::{Datastore, DiskView};
 use k3sup_rs_core::pki::{Tree, files, token};
 use k3sup_rs_store::store::types::{ClusterId, MemberId};
+use serde::{Deserialize, Serialize};
 
 /// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,7 +226,8 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
 
 /// Serializes cluster and member IDs in hex, as etcdctl shows them.
 pub(crate) mod hex_number {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
     pub(crate) fn serialize<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
@@ -242,7 +242,8 @@ pub(crate) mod hex_number {
 
 /// Serializes a list of IDs in hex.
 pub(crate) mod hex_numbers {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
 
     pub(crate) fn serialize<S: Serializer>(numbers: &[u64], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(numbers.iter().map(|number| format!("{number:x}")))

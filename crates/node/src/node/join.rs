@@ -3,6 +3,12 @@
 use std::io;
 use std::time::Duration;
 
+use k3sup_rs_core::fs::remove_file;
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::pki::token::SERVER_USER;
+use k3sup_rs_core::pki::tree::Authorities;
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 
 use super::config::ServerConfig;
@@ -11,12 +17,6 @@ use super::http::{Answer, HttpError, basic};
 use super::identity::{DataDir, Identity, Phase, hex_number};
 use super::trust::{self, TrustError};
 use super::wire::{JoinAnswer, JoinRequest, PROTOCOL, Sent};
-use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
-use k3sup_rs_core::pki::token::SERVER_USER;
-use k3sup_rs_core::pki::tree::Authorities;
-use k3sup_rs_core::pki::{Token, files};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::fs::remove_file;
 
 /// The delay before a retry: one second, as in K3s.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,12 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-
-use super::bundle;
-use super::config::ServerConfig;
-use super::identity::DataDir;
-use super::join::plain;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::rollover::Believed;
 use k3sup_rs_core::pki::tls::Roots;
@@ -21,6 +15,12 @@ use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_core::pki::tree::{Authorities, Leaves, Owner};
 use k3sup_rs_core::pki::{PkiError, Tree, TreeError, files, tls};
 use k3sup_rs_core::secret::Secret;
+use parking_lot::Mutex;
+
+use super::bundle;
+use super::config::ServerConfig;
+use super::identity::DataDir;
+use super::join::plain;
 
 /// The interval at which certificate expiry is checked.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);

@@ -9,17 +9,17 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use k3sup_rs_cluster::view::NodeView;
+use k3sup_rs_core::pki::TokenError;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::api::{Consensus, ConsensusError};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, Reply, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::config::ServerConfig;
 use super::join::plain;
 use super::secrets;
-use k3sup_rs_cluster::view::NodeView;
-use k3sup_rs_core::pki::TokenError;
-use k3sup_rs_store::raft::api::{Consensus, ConsensusError};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{Command, Reply, StoreError};
 
 /// The time for which a node counts as ready after its last heartbeat, in seconds: Kubernetes'
 /// `node-monitor-grace-period` of 40 s.

@@ -5,9 +5,19 @@
 //! on disk, and swapped with the old data by two renames. An interrupted reset is completed by the
 //! next reset or node start. The old data is never changed or deleted.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use k3sup_rs_cluster::fence::aside;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::fs::{remove_dir_all, remove_file, sync_dir};
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_core::pki::tree::Authorities;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::reset;
+use k3sup_rs_store::raft::reset::{Loaded, Source};
+use k3sup_rs_store::store::types::{ClusterId, Command, MemberRecord};
 
 use super::config::ServerConfig;
 use super::database::HashCheck;
@@ -16,16 +26,6 @@ use super::join::{member_name, plain, random_id};
 use super::records::{NodeRecord, SETTINGS, Settings, unix_now};
 use super::snapshots::load::load;
 use super::{bundle, fence, secrets};
-use k3sup_rs_cluster::fence::aside;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
-use k3sup_rs_core::pki::files;
-use k3sup_rs_core::pki::tree::Authorities;
-use k3sup_rs_store::raft::reset;
-use k3sup_rs_store::raft::reset::{Loaded, Source};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::fs::{remove_dir_all, remove_file, sync_dir};
-use k3sup_rs_store::store::types::{ClusterId, Command, MemberRecord};
 
 /// The directory of complete data that is not yet in place.
 const STAGED: &str = "etcd-reset";

@@ -6,11 +6,10 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use ring::pbkdf2;
-
 use k3sup_rs_core::pki::TokenError;
 use k3sup_rs_core::secret::Secret;
+use parking_lot::Mutex;
+use ring::pbkdf2;
 
 const ALGORITHM: pbkdf2::Algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
 const NAME: &str = "pbkdf2-sha256";

@@ -6,6 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::token::generate_password;
+use k3sup_rs_core::pki::tree::{Authorities, Owner, member_id_of};
+use k3sup_rs_core::pki::{Token, files, tls};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::api::Consensus;
+use k3sup_rs_store::raft::{
+    Observers, PeerClaim, PeerTls, RaftNode, RaftOptions, StartError, Timing,
+};
+use k3sup_rs_store::rpc;
+use k3sup_rs_store::rpc::metrics::Metrics;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{ClusterId, MemberRecord};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -14,32 +29,14 @@ use super::boot::{self, Start};
 use super::config::ServerConfig;
 use super::context::Context;
 use super::disk::{self, StoreDisk};
-use super::fence;
-use super::host;
 use super::identity::{DataDir, Identity, Phase};
 use super::join::{join, member_name, plain, random_id};
 use super::keys::Keys;
-use super::records::unix_now;
-use super::reset;
+use super::records::{Settings, unix_now};
 use super::snapshots::keeper::Keeper;
 use super::snapshots::metrics::SnapshotMetrics;
 use super::snapshots::schedule;
-use super::supervisor;
-use super::tasks;
-use super::{bundle, records::Settings};
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
-use k3sup_rs_core::pki::inspect::Facts;
-use k3sup_rs_core::pki::token::generate_password;
-use k3sup_rs_core::pki::tree::{Authorities, Owner, member_id_of};
-use k3sup_rs_core::pki::{Token, files, tls};
-use k3sup_rs_store::raft::api::Consensus;
-use k3sup_rs_store::raft::{Observers, PeerClaim, PeerTls, RaftNode, RaftOptions, StartError, Timing};
-use k3sup_rs_store::rpc;
-use k3sup_rs_store::rpc::metrics::Metrics;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{ClusterId, MemberRecord};
+use super::{bundle, fence, host, reset, supervisor, tasks};
 
 /// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -352,7 +349,9 @@ async fn enter(
 /// interrupted start repeats this step and reuses the existing CAs and token.
 fn bootstrap(config: &ServerConfig, data: &DataDir, implicit: bool) -> Result<Found, Failure> {
     if implicit {
-        tracing::info!("neither --cluster-init nor --server is set: creating a single-node cluster");
+        tracing::info!(
+            "neither --cluster-init nor --server is set: creating a single-node cluster"
+        );
     }
     tracing::info!("Managed etcd cluster initializing");
     let tree = data.tree();

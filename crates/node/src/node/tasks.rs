@@ -4,17 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
-
-use super::agent_token;
-use super::config::ServerConfig;
-use super::context::{Context, HEARTBEAT_INTERVAL};
-use super::host;
-use super::records::{NodeRecord, Settings, unix_now};
-use super::secrets;
 use k3sup_rs_core::limits::PEER_PORT;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::store::state::State;
+use tokio_util::sync::CancellationToken;
+
+use super::config::ServerConfig;
+use super::context::{Context, HEARTBEAT_INTERVAL};
+use super::records::{NodeRecord, Settings, unix_now};
+use super::{agent_token, host, secrets};
 
 /// The delay before a write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,20 +6,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
-
-use super::agent::Agent;
-use super::client;
-use super::config::{AgentConfig, ServerConfig, Values};
-use super::identity::DataDir;
-use super::secrets;
-use super::server::Server;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
-use k3sup_rs_store::raft::api::ConsensusError;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::api::ConsensusError;
 use k3sup_rs_store::store::types::{Command, KeyRange, Put, RangeQuery};
+use tokio::task::JoinHandle;
+
+use super::agent::Agent;
+use super::config::{AgentConfig, ServerConfig, Values};
+use super::identity::DataDir;
+use super::server::Server;
+use super::{client, secrets};
 
 /// A generous timeout, because the tests run concurrently on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,13 +1,13 @@
 //! First contact with a cluster: the CA is fetched without verification, and is trusted only if its
 //! hash matches the token. No secret is sent before that.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_core::pki::{PkiError, Token, TokenError, tls};
 use rustls::ClientConfig;
-use std::sync::Arc;
 
 use super::http::{Connector, HttpError};
-use k3sup_rs_core::pki::{PkiError, Token, TokenError, tls};
 
 /// The timeout for one request: 10 s, as in K3s.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,17 +1,17 @@
 //! Builds this server's view of the cluster for `/v1-k3sup/status`.
 
 use futures::future::join_all;
-
-use super::context::Context;
-use super::host::version;
-use super::records::unix_now;
-use super::wire::MemberSelf;
 use k3sup_rs_cluster::snapshots::SnapshotStanding;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::rpc::disk::Disk;
 use k3sup_rs_store::store::types::{AlarmKind, MemberRecord};
+
+use super::context::Context;
+use super::host::version;
+use super::records::unix_now;
+use super::wire::MemberSelf;
 
 /// Builds the view, querying the supervisors of all other members concurrently with a short
 /// timeout.

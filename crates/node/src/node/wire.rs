@@ -5,12 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
 use k3sup_rs_cluster::snapshots::SnapshotStanding;
 use k3sup_rs_core::pki::KeyPairPem;
 use k3sup_rs_core::pki::tree::Authorities;
 use k3sup_rs_core::secret::Secret;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::identity::{hex_number, hex_numbers};
 

@@ -4,19 +4,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use serde_json::{Map, Value as Json, json};
-
-use super::understood;
-use k3sup_rs_k3s::adopted::Node;
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role, kept};
+use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
-use k3sup_rs_ssh::{RemoteError, Session};
-use k3sup_rs_runner::reach::{Asked, Reach};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_k3s::adopted::Node;
+use k3sup_rs_runner::reach::{Asked, Reach};
+use k3sup_rs_ssh::{RemoteError, Session};
+use serde_json::{Map, Value as Json, json};
+
+use super::understood;
 use crate::server;
 
 /// Largest file that is read, in bytes.

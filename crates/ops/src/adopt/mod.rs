@@ -5,22 +5,21 @@ mod discover;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Map, Value as Json};
-
 pub use discover::RunningCluster;
-
+use discover::discover;
+use k3sup_rs_ansible::inventory::{Inventory, Source, Sources, is_secret_name};
+use k3sup_rs_ansible::template::with_templates_disabled;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml;
 use k3sup_rs_k3s::adopted;
 use k3sup_rs_k3s::adopted::{Adopted, Node};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Inventory, Source, Sources, is_secret_name};
-use crate::inventory_source::address_and_port;
-use k3sup_rs_core::pki::files;
 use k3sup_rs_runner::reach::Asked;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::with_templates_disabled;
+use serde_json::{Map, Value as Json};
+
+use crate::inventory_source::address_and_port;
 use crate::{Context, cluster_state};
-use k3sup_rs_core::yaml;
-use discover::discover;
 
 /// The hosts to inspect and how to log in to them.
 #[derive(Clone, Debug, Default)]
@@ -203,7 +202,8 @@ mod tests {
         let text = text_of(&Adopted { inventory, ..Adopted::default() }).unwrap();
         let inventory = understood("adopted.yaml", &text).unwrap();
         let vars = &inventory.host("s1").unwrap().vars;
-        let found = k3sup_rs_ansible::template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
+        let found =
+            k3sup_rs_ansible::template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
         assert_eq!(found.unwrap().value, labels);
     }
 

@@ -1,8 +1,9 @@
 //! The conditions under which `defrag` goes on, and its advice when it cannot. Pure.
 
-use crate::distribution::Descriptor;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_cluster::protocol::StoreStatus;
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use crate::distribution::Descriptor;
 use crate::units::bytes;
 
 /// The free space that must remain next to the new database, for the write-ahead log: two segments.

@@ -1,14 +1,16 @@
 //! The store's members, each reached through the executor on its own host.
 
 use futures::future::join_all;
-use serde::Serialize;
-
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_cluster::protocol::{
+    Change, Measure, Measured, Observed, Read, StoreEndpoint, StoreMaintenance, StoreStatus,
+};
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use crate::operation::ActiveOperation;
-use k3sup_rs_cluster::protocol::{Change, Measure, Measured, Observed, Read, StoreEndpoint, StoreMaintenance, StoreStatus};
 use k3sup_rs_runner::reach::Reach;
+use serde::Serialize;
+
+use crate::operation::ActiveOperation;
 use crate::server::ServerSession;
 use crate::{Context, distribution};
 

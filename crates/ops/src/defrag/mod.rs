@@ -6,19 +6,18 @@ mod members;
 use std::time::Duration;
 
 use futures::future::join_all;
-use serde::Serialize;
-
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::protocol::{Observed, StoreMaintenance};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::reach::Reach;
+use members::Member;
 pub use members::MemberReport;
+use serde::Serialize;
 
 use crate::Context;
 use crate::distribution::{self, Descriptor};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::operation::ActiveOperation;
-use k3sup_rs_cluster::protocol::{Observed, StoreMaintenance};
-use k3sup_rs_runner::reach::Reach;
 use crate::units::bytes;
-use members::Member;
 
 /// Options for defragmenting.
 #[derive(Clone, Copy, Debug)]

@@ -1,13 +1,13 @@
 //! Client credentials, and the rotation of certificates and tokens.
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::secret::Secret;
 
 use crate::Context;
 use crate::certificate::{CaRotation, RotateCaRequest};
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::playbook_run::PlaybookOutcome;
-use k3sup_rs_core::secret::Secret;
 use crate::up::ClientCredentials;
 
 /// Stores and rotates the credentials of a cluster.

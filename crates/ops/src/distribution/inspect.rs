@@ -1,11 +1,11 @@
 //! Access to the store, the log and the snapshot status of servers.
 
 use async_trait::async_trait;
-
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::{Measure, StoreEndpoint};
+use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::Reach;
+
 use crate::server::ServerSession;
 
 /// Reads the state of servers.

@@ -1,21 +1,21 @@
 //! The parts of a restore that differ between distributions.
 
 use async_trait::async_trait;
-
+use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::Fence;
+use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{Intent, Seen};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::Place;
+
 use crate::playbook_run::PlaybookOutcome;
-use k3sup_rs_cluster::protocol::{Change, Read};
 use crate::restore::execution::Execution;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_runner::Place;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::Vars;
 
 /// Decides whether a restore may start. Nothing has been changed when a check fails.
 #[async_trait(?Send)]

@@ -1,10 +1,11 @@
 //! The templates of the files on a host.
 
+use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Host;
+
 use crate::render::HostFile;
-use k3sup_rs_ansible::template::Var;
 
 /// Selects templates and their variables.
 pub(crate) trait Templates {

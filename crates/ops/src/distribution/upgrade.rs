@@ -1,12 +1,12 @@
 //! Version selection and version skew.
 
 use async_trait::async_trait;
-
-use crate::Context;
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::Store;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_runner::reach::Reach;
+
+use crate::Context;
 use crate::upgrade::FollowUp;
 
 /// The result of resolving the version to upgrade to.

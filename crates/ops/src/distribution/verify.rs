@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_runner::reach::Reach;
+
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 
 /// Provides the workload of a drill.

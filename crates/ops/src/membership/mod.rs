@@ -3,20 +3,20 @@
 mod remove;
 mod replace;
 
-pub use remove::{RemoveOutcome, remove};
-pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
-
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::members;
 use k3sup_rs_cluster::members::Leaving;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
-use k3sup_rs_runner::reach::Reach;
 use k3sup_rs_distribution::settings::said_address;
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_runner::reach::Reach;
+pub use remove::{RemoveOutcome, remove};
+pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
+
+use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
 use crate::{Context, distribution, server, up};
 
 /// Selects no host.

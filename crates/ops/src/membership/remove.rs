@@ -1,9 +1,10 @@
 //! Removes a node from the cluster permanently.
 
+use k3sup_rs_ansible::inventory::Place;
+use k3sup_rs_core::error::Failure;
+
 use super::{LeavingNode, assess, converge, report_pending_changes};
 use crate::Context;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Place;
 
 /// The result of removing a node.
 #[derive(Debug)]

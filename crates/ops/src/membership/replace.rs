@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{LeavingNode, assess, converge, install_only_on, report_pending_changes};
+use k3sup_rs_ansible::inventory::{Inventory, Place};
 use k3sup_rs_cluster::members::adds_first;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Inventory, Place};
 use k3sup_rs_runner::reach::Reach;
+
+use super::{LeavingNode, assess, converge, install_only_on, report_pending_changes};
 use crate::{Context, Preflight, distribution, preflight, server};
 
 /// The node to replace, and its replacement.

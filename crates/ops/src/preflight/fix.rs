@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
-
+use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::checks::Finding;
 use k3sup_rs_cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use crate::operation::ActiveOperation;
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
-use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ssh::{RemoteError, Session};
+
+use crate::operation::ActiveOperation;
 use crate::{Context, server};
 
 /// How long a machine may take to come back.

@@ -5,13 +5,14 @@ mod fix;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ssh::Progress;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{Reach, fleet};
 use k3sup_rs_runner::{Job, Library, Options, Purpose, examine};
+use k3sup_rs_ssh::Progress;
+
 use crate::{Context, cluster_state, journal};
 
 /// Options for the preflight checks.

@@ -1,12 +1,13 @@
 //! What is checked while everything still runs.
 
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::restore::{LogEnd, Seen};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::quorum::quorum;
+
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
-use k3sup_rs_core::quorum::quorum;
-use k3sup_rs_cluster::restore::{LogEnd, Seen};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{Observed, Read};
 use crate::units;
 
 /// What a server needs beside the data: log segments are made ahead.

@@ -1,22 +1,23 @@
 //! Carries out what is left, looking again after each step. Servers do steps of one kind side by side.
 
+use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage};
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_cluster::restore;
+use k3sup_rs_cluster::restore::{Intent, Seen, Step};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::reach::fleet;
+use k3sup_rs_runner::{RunSummary, inspect};
+
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
 use super::{RestoreEvent, finalize, token};
-use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage};
-use k3sup_rs_cluster::restore;
-use k3sup_rs_cluster::restore::{Intent, Seen, Step};
 use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::operation::ActiveOperation;
-use k3sup_rs_core::pki::Token;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
-use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{RunSummary, inspect};
-use k3sup_rs_core::secret::Secret;
 use crate::up;
 
 /// How long a reset may take: it reads and writes the whole state.

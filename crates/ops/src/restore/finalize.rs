@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use k3sup_rs_cluster::fence::Operation;
+use k3sup_rs_cluster::protocol::Observed;
+use k3sup_rs_cluster::restore::Intent;
+use k3sup_rs_cluster::view::NodeView;
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
-use k3sup_rs_cluster::fence::Operation;
-use k3sup_rs_cluster::restore::Intent;
-use k3sup_rs_cluster::view::NodeView;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::operation::ActiveOperation;
-use k3sup_rs_cluster::protocol::Observed;
 
 /// How long a node may be silent until it counts as gone: beyond what a heartbeat counts.
 const STRANGERS_LIMIT: Duration = Duration::from_secs(90);

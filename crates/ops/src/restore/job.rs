@@ -1,21 +1,22 @@
 //! The state that all parts of a restore or recovery share, and the path from its plan to its end.
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::fence::{Fence, Operation, Stage, aside};
+use k3sup_rs_cluster::k3s::token::short_hash;
+use k3sup_rs_cluster::restore;
+use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_runner::VerbLock;
+
 use super::execution::Execution;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
 use super::{RestoreEvent, RestoreOutcome, token};
-use k3sup_rs_cluster::fence::{Fence, Operation, Stage, aside};
-use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::restore;
-use k3sup_rs_cluster::restore::{Intent, Seen};
 use crate::context::Context;
 use crate::distribution::{self, Distribution};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::operation::ActiveOperation;
-use k3sup_rs_core::pki::Token;
-use k3sup_rs_runner::VerbLock;
 use crate::snapshot::{SnapshotSettings, settings};
 
 /// The validated inputs of one restore, rollback or recovery.

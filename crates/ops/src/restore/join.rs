@@ -1,11 +1,12 @@
 //! The last step of a restore: the playbook of `up` starts or joins every node that is not up.
 
-use super::execution::Execution;
-use super::servers::RestoreServers;
-use super::token;
 use k3sup_rs_cluster::fence::{FENCE, Fence};
 use k3sup_rs_cluster::restore::Seen;
 use k3sup_rs_core::error::Failure;
+
+use super::execution::Execution;
+use super::servers::RestoreServers;
+use super::token;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
 use crate::up;
 

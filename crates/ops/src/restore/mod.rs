@@ -16,15 +16,15 @@ pub(crate) mod servers;
 mod source;
 mod token;
 
-pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
-
+use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, Operation};
 use k3sup_rs_cluster::restore::{Intent, Seen, undo, unfinished};
-use crate::context::Context;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use crate::journal::now_unix_s;
-use job::RestoreJob;
+pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use servers::RestoreServers;
+
+use crate::context::Context;
+use crate::journal::now_unix_s;
 
 /// Replaces the cluster's state by a snapshot. Continues an unfinished restore of the same snapshot.
 pub async fn restore(

@@ -2,6 +2,7 @@
 
 use k3sup_rs_cluster::fence::Operation;
 use k3sup_rs_cluster::restore::{Intent, Step};
+
 use crate::snapshot::KeySource;
 
 /// A request to restore a cluster from a snapshot.

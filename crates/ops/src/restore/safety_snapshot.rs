@@ -1,9 +1,10 @@
 //! Saves the state that a restore is about to replace.
 
-use super::job::RestoreJob;
-use super::servers::RestoreServers;
 use k3sup_rs_cluster::snapshots::SAFETY_BASE;
 use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
 use crate::operation::ActiveOperation;
 use crate::snapshot::NewSnapshot;
 

@@ -1,22 +1,24 @@
 //! One server during a restore: its state, its files and its service.
 
 use bytes::Bytes;
-
-use super::job::RestoreJob;
+use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::{FENCE, Fence, RESTORED, aside};
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{
+    Change, CommandSpec, Done, Facts, FileContent, Observed, PathFacts, Read, ServiceAction,
+};
 use k3sup_rs_cluster::restore::{Intent, Seen};
 use k3sup_rs_cluster::view::ClusterView;
-use crate::distribution::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Facts, FileContent, Observed, PathFacts, Read, ServiceAction};
-use k3sup_rs_ssh::Session;
 use k3sup_rs_runner::Place;
 use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_ssh::Session;
+
+use super::job::RestoreJob;
+use crate::distribution::Distribution;
 
 /// The size limit of the fence, token and configuration files that are read, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -4,18 +4,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed};
+use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::VerbLock;
+use k3sup_rs_runner::reach::Reach;
 
 use super::check::refused;
 use super::job::RestoreJob;
 use super::server::{RestoreServer, put};
 use super::source::SelectedSnapshot;
-use k3sup_rs_cluster::restore::{Intent, Seen};
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed};
-use k3sup_rs_runner::VerbLock;
-use k3sup_rs_runner::reach::Reach;
 
 /// All servers of the inventory.
 pub(crate) struct RestoreServers<'a> {

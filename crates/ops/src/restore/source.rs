@@ -2,19 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::snapshots::s3::Bucket;
 use tempfile::TempDir;
 
 use super::RestoreRequest;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety};
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_node::node::config::S3Config;
-use k3sup_rs_node::node::snapshots::inspect::inspect;
-use k3sup_rs_node::node::snapshots::s3::Bucket;
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_core::secret::Secret;
 use crate::snapshot::KeySource;
 use crate::units;
 

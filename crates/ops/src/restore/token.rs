@@ -5,19 +5,20 @@
 
 use std::path::Path;
 
-use super::job::RestoreJob;
-use super::servers::RestoreServers;
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, Operation};
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore::Intent;
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use crate::cluster_state;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_node::node::secrets;
 use k3sup_rs_core::pki::token::generate_password;
 use k3sup_rs_core::pki::{Token, files};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::secrets;
+
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
+use crate::cluster_state;
 
 /// The prefix of the files, next to the cluster's token, that hold its other tokens.
 const ARCHIVE_PREFIX: &str = "token.old-";

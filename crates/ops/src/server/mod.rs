@@ -3,19 +3,19 @@
 mod session;
 mod wait;
 
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::address::Place;
+use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ssh::Session;
 pub(crate) use session::ServerSession;
 pub(crate) use wait::wait_for_active;
 
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::view::ClusterView;
 use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
-use k3sup_rs_ssh::Session;
-use k3sup_rs_runner::address::Place;
-use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
 
 /// Returns the cluster as its servers see it.
 pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {

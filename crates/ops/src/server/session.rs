@@ -1,12 +1,12 @@
 //! An open session on one server, for commands that talk to its node without a playbook.
 
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Change, Measure, Measured, Observed, Read};
-use k3sup_rs_ssh::Session;
 use k3sup_rs_runner::address::Place;
 use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_ssh::Session;
 
 /// A server that was reached. The errors of its methods begin with its name.
 pub(crate) struct ServerSession {

@@ -5,13 +5,14 @@
 
 use std::time::{Duration, Instant};
 
-use super::ActiveServer;
-use k3sup_rs_cluster::layout::{Layout, Role};
-use crate::context::Context;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::Reach;
+
+use super::ActiveServer;
+use crate::context::Context;
 
 /// How long a restarting server may take to answer.
 const RESTART_TIME: Duration = Duration::from_secs(90);

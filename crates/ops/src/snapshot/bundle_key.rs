@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::context::Context;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_node::node::snapshots::bundle;
-use k3sup_rs_node::node::snapshots::bundle::{Key, Manifest};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::snapshots::bundle;
+use k3sup_rs_node::node::snapshots::bundle::{Key, Manifest};
+
+use crate::context::Context;
 
 /// The source of the key that encrypts or decrypts a bundle.
 #[derive(Clone, Debug)]

@@ -4,21 +4,21 @@ use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::KeySource;
-use super::settings;
-use super::stores::{S3, SnapshotServer, SnapshotStores, StoredSnapshot};
-use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety};
-use crate::cluster_state;
-use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
+use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::snapshots::bundle;
 use k3sup_rs_node::node::snapshots::bundle::{Key, Manifest};
 use k3sup_rs_node::node::snapshots::inspect::inspect;
 use k3sup_rs_node::node::wire::Sent;
+
+use super::stores::{S3, SnapshotServer, SnapshotStores, StoredSnapshot};
+use super::{KeySource, settings};
+use crate::cluster_state;
+use crate::context::Context;
 use crate::operation::ActiveOperation;
-use k3sup_rs_core::pki::Token;
-use k3sup_rs_cluster::protocol::{Observed, Read};
 
 /// A file comes in parts of so many bytes.
 const PART_BYTES: u32 = 8 * 1024 * 1024;

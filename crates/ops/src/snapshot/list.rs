@@ -1,10 +1,11 @@
 //! Lists and verifies the snapshots on all servers and in S3.
 
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+
 use super::settings;
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_node::node::snapshots::inspect::inspect;
 
 /// Snapshots, and the errors of the servers or the bucket that could not be used.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -142,8 +143,9 @@ async fn fetched(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::snapshots::SnapshotView;
+
+    use super::*;
 
     fn found(place: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
         let view = SnapshotView {

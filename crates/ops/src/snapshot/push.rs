@@ -2,19 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use super::settings;
-use super::stores::{SnapshotServer, SnapshotStores, directory_of, put};
-use super::{KeySource, SnapshotEvent};
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
-use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::bundle::Manifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect;
+
+use super::stores::{SnapshotServer, SnapshotStores, directory_of, put};
+use super::{KeySource, SnapshotEvent, settings};
+use crate::context::Context;
 use crate::operation::ActiveOperation;
-use k3sup_rs_core::pki::{Token, files};
-use k3sup_rs_cluster::protocol::{Change, FileContent};
-use k3sup_rs_core::secret::Secret;
 use crate::{cluster_state, distribution, units};
 
 /// A request to upload a snapshot or a bundle to a server.

@@ -1,14 +1,14 @@
 //! Removes snapshots by name or by age.
 
-use super::settings;
-use super::stores::{S3, SnapshotStores, StoredSnapshot};
-use super::{SnapshotEvent, SnapshotList};
-use k3sup_rs_cluster::snapshots::expired;
-use crate::context::Context;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_ansible::inventory::Inventory;
-use crate::operation::ActiveOperation;
 use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_cluster::snapshots::expired;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+
+use super::stores::{S3, SnapshotStores, StoredSnapshot};
+use super::{SnapshotEvent, SnapshotList, settings};
+use crate::context::Context;
+use crate::operation::ActiveOperation;
 
 /// A request to remove the oldest snapshots of each server.
 #[derive(Clone, Debug, Default)]

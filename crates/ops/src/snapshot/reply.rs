@@ -1,7 +1,7 @@
 //! Parses a server's reply to the request to save a snapshot.
 
-use k3sup_rs_cluster::snapshots::SnapshotName;
 use k3sup_rs_cluster::protocol::Done;
+use k3sup_rs_cluster::snapshots::SnapshotName;
 
 /// A snapshot that a server has saved.
 pub(crate) struct NewSnapshot {

@@ -1,11 +1,11 @@
 //! Saves and verifies snapshots on servers.
 
-use super::settings;
-use super::stores::{SnapshotServer, SnapshotStores};
-use super::{NewSnapshot, SnapshotEvent, SnapshotList, StoredSnapshot};
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_base};
-use crate::context::Context;
 use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::stores::{SnapshotServer, SnapshotStores};
+use super::{NewSnapshot, SnapshotEvent, SnapshotList, StoredSnapshot, settings};
+use crate::context::Context;
 use crate::operation::ActiveOperation;
 use crate::units;
 

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::snapshots::check_base;
+use k3sup_rs_cluster::snapshots::schedule::{cron_job_takes, duration};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::wire::Sent;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use k3sup_rs_cluster::snapshots::check_base;
-use k3sup_rs_cluster::snapshots::schedule::{cron_job_takes, duration};
 use crate::distribution::{self, Descriptor};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_node::node::config::S3Config;
-use k3sup_rs_node::node::wire::Sent;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::Engine;
 
 /// What a scheduled snapshot's name begins with when nothing else is said: K3s's.
 const NAME_DEFAULT: &str = "etcd-snapshot";

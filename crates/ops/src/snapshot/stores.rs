@@ -4,21 +4,21 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::future::join_all;
-
-use super::SnapshotSettings;
-use k3sup_rs_cluster::layout::{Role, kept};
-use k3sup_rs_cluster::snapshots::SnapshotView;
-use crate::context::Context;
-use crate::distribution::{self, Distribution};
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_node::node::snapshots::s3::Bucket;
-use crate::operation::ActiveOperation;
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::{Role, kept};
 use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
-use k3sup_rs_ssh::Session;
+use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_node::node::snapshots::s3::Bucket;
 use k3sup_rs_runner::address::Place;
 use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_ssh::Session;
+
+use super::SnapshotSettings;
+use crate::context::Context;
+use crate::distribution::{self, Distribution};
+use crate::operation::ActiveOperation;
 
 /// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
 pub const S3: &str = "s3";

@@ -3,10 +3,10 @@
 mod monitor;
 mod outage;
 
-pub use monitor::{Monitor, Sample};
-
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+pub use monitor::{Monitor, Sample};
+
 use crate::{Context, distribution, server};
 
 /// Returns the cluster as the first server that answers sees it. If none answers, the error

@@ -1,16 +1,16 @@
 //! Samples a cluster and the load of its hosts repeatedly, over sessions that stay open.
 
 use futures::future::join_all;
-
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read, Vitals};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read, Vitals};
-use k3sup_rs_ssh::Session;
 use k3sup_rs_runner::address::Place;
 use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_ssh::Session;
+
 use crate::{Context, server};
 
 /// The state of a cluster and its hosts at one moment.

@@ -1,13 +1,13 @@
 //! Explains why no server answers: a full store, a crash, a restart, or stopped services.
 
 use futures::future::join_all;
-
-use k3sup_rs_cluster::k3s::log::{failure_message, is_store_full};
-use crate::distribution;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_cluster::k3s::log::{failure_message, is_store_full};
 use k3sup_rs_cluster::protocol::Measured;
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::Reach;
+
+use crate::distribution;
 use crate::server::ServerSession;
 
 /// The state of a server whose node does not answer.

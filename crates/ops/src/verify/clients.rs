@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::drill::Seen;
+use k3sup_rs_core::error::Failure;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::Drill;
-use k3sup_rs_cluster::drill::Seen;
 use crate::distribution::verify::StoreClient;
-use k3sup_rs_core::error::Failure;
 use crate::journal;
 
 /// After a try that failed.

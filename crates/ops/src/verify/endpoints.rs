@@ -1,10 +1,9 @@
 //! The endpoints that the drill's clients write to: each server, and the load balancers.
 
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_distribution::settings::server_url;
-use k3sup_rs_distribution::settings::{said, said_address, said_vip};
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_url};
 
 /// The client URLs of a cluster.
 pub(crate) struct Endpoints {

@@ -8,24 +8,23 @@ mod verdict;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
+use clients::Clients;
 pub(crate) use clients::DrillState;
 pub(crate) use endpoints::Endpoints;
+use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::drill;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::quorum;
+use k3sup_rs_runner::reach::Reach;
+use parking_lot::Mutex;
+use timeline::{Recorder, Timeline};
 pub use verdict::{DRILL_FILE, MemberHashes, Verdict};
 
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_cluster::drill;
-use k3sup_rs_core::quorum;
 use crate::distribution::verify::Workload;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use crate::playbook_run::{PlaybookRun, Purpose};
-use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_ansible::template::Var;
 use crate::{Context, distribution, server};
-use clients::Clients;
-use timeline::{Recorder, Timeline};
 
 /// The failures to inject.
 #[derive(Clone, Copy, Debug)]

@@ -2,9 +2,10 @@
 //!
 //! The tasks of `playbooks/verify*.yml` that matter carry a `verify_*` tag.
 
-use super::clients::DrillState;
 use k3sup_rs_cluster::drill::{Failure, Kind, UNENDED};
 use k3sup_rs_runner::event::{Event, EventSink, Status};
+
+use super::clients::DrillState;
 
 /// The role of a task in a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,8 +132,9 @@ impl EventSink for Recorder {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_runner::event::TaskResult;
+
+    use super::*;
 
     /// A task: its play, former name, tag, start time, and the end time on each host.
     type Task = (&'static str, &'static str, &'static str, u64, &'static [(u64, &'static str)]);

@@ -1,16 +1,16 @@
 //! Judges a drill: whether writes were lost, and whether the members hold the same data.
 
-use serde::Serialize;
-
-use super::clients::WriteLog;
-use super::{Drill, current_view};
 use k3sup_rs_cluster::drill;
 use k3sup_rs_cluster::drill::{Kind, Row};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
-use crate::distribution::verify::Comparison;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
+use serde::Serialize;
+
+use super::clients::WriteLog;
+use super::{Drill, current_view};
+use crate::distribution::verify::Comparison;
 use crate::{cluster_state, journal};
 
 /// The file in the cluster's state directory that holds the last verdict.

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{ClientConfig, RootCertStore};
-
 use k3sup_rs_ansible::template::Request;
+use rustls::{ClientConfig, RootCertStore};
 
 /// Sends the request on a separate thread, because template rendering is synchronous.
 pub(super) fn fetch(request: &Request) -> Result<Vec<u8>, String> {

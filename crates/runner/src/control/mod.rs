@@ -10,13 +10,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use chrono::{DateTime, FixedOffset, Local};
-use parking_lot::Mutex;
-use serde_json::{Map, Value as Json};
-
-use k3sup_rs_core::secret::Secret;
 use k3sup_rs_ansible::template::{Entry, Outside, Plugin, Request};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
+use parking_lot::Mutex;
 use plugins::Plugins;
+use serde_json::{Map, Value as Json};
 
 /// The maximum size of a file that a template can read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -138,7 +137,8 @@ impl Outside for ControlMachine {
         if !output.status.success() {
             return Err(format!("`{command}` failed on the control node: {}", output.status));
         }
-        String::from_utf8(output.stdout).map_err(|_| format!("the output of `{command}` is not valid UTF-8"))
+        String::from_utf8(output.stdout)
+            .map_err(|_| format!("the output of `{command}` is not valid UTF-8"))
     }
 
     fn fetch(&self, request: &Request) -> Result<Vec<u8>, String> {
@@ -173,10 +173,10 @@ impl Outside for ControlMachine {
 mod tests {
     use std::sync::Arc;
 
+    use k3sup_rs_ansible::template::{Engine, Vars};
     use serde_json::json;
 
     use super::*;
-    use k3sup_rs_ansible::template::{Engine, Vars};
 
     fn evaluate(directory: &Path, expression: &str) -> Result<Json, String> {
         let machine: Arc<dyn Outside> = Arc::new(ControlMachine::new(Vault::default(), directory));

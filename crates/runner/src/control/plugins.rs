@@ -6,9 +6,8 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use serde_json::{Map, Value as Json, json};
-
 use k3sup_rs_ansible::template::Plugin;
+use serde_json::{Map, Value as Json, json};
 
 /// The script that the Python process runs.
 const PROGRAM: &str = include_str!("plugins.py");

@@ -3,6 +3,7 @@
 mod run_state;
 
 use k3sup_rs_ansible::playbook::Playbook;
+pub(crate) use k3sup_rs_builtin::server_keys;
 use k3sup_rs_builtin::{BuiltInProvisioner, BuiltInReads};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, Store};
@@ -14,7 +15,6 @@ use crate::address::Place;
 use crate::event::EventSink;
 use crate::library::{Found, Library};
 use crate::{Job, Run};
-pub(crate) use k3sup_rs_builtin::server_keys;
 
 const ALL: [&dyn Provisioner; 2] = [&BuiltInProvisioner, &K3sProvisioner];
 
@@ -51,7 +51,11 @@ pub(crate) fn playbook_names(name: &str) -> impl Iterator<Item = String> {
 /// Finds the playbook `name` for `distribution`.
 ///
 /// A built-in playbook that exists only for another distribution is refused.
-pub(crate) fn playbook(library: &Library, distribution: Distribution, name: &str) -> Result<Found, Failure> {
+pub(crate) fn playbook(
+    library: &Library,
+    distribution: Distribution,
+    name: &str,
+) -> Result<Found, Failure> {
     let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let folder = provisioner(distribution).playbook_folder().filter(|_| !library.is_ones_own());
     let Some(folder) = folder else { return library.playbook(name).map_err(bad_input) };
@@ -61,7 +65,8 @@ pub(crate) fn playbook(library: &Library, distribution: Distribution, name: &str
     let playbook = library.playbook(name).map_err(bad_input)?;
     if playbook.origin == "built in" {
         let reason = format!("{name} is not available for `distribution: {folder}`");
-        return Err(bad_input(reason).hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
+        return Err(bad_input(reason)
+            .hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
     }
     Ok(playbook)
 }
@@ -71,7 +76,10 @@ pub(crate) fn playbook(library: &Library, distribution: Distribution, name: &str
 ///
 /// # Errors
 /// Fails if the settings are invalid or the release cannot be found.
-pub async fn k3s_versions(job: Job<'_>, sink: &mut dyn EventSink) -> Result<(Store, Vec<NodeVersion>), Failure> {
+pub async fn k3s_versions(
+    job: Job<'_>,
+    sink: &mut dyn EventSink,
+) -> Result<(Store, Vec<NodeVersion>), Failure> {
     let mut run = Run::new(job, sink)?;
     run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await?;
     k3sup_rs_k3s::planned_versions(&mut run).await
@@ -98,5 +106,4 @@ mod tests {
         let found = playbook(&own, Distribution::K3s, "site.yml").unwrap();
         assert_eq!((found.file.text.as_str(), found.replaces), ("[]", false));
     }
-
 }

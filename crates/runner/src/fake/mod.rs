@@ -16,16 +16,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{
+    Change, Done, Facts, FileContent, HostError, HostErrorKind, HttpAnswer, Observed, Output,
+    PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts,
+};
+use k3sup_rs_ssh::{RemoteError, Session};
+pub(super) use node::Disk;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::context::Connector;
 use super::fleet::FleetHost;
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Change, Done, Facts, FileContent, HostError, HostErrorKind, HttpAnswer, Observed, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts};
-use k3sup_rs_ssh::{RemoteError, Session};
-
-pub(super) use node::Disk;
 
 /// All fake hosts and the clusters that their nodes form.
 #[derive(Clone, Debug, Default)]

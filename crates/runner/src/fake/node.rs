@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{
+    DiskSpeed, HostError, HostErrorKind, Measure, Measured, Opened, Reached, Vitals,
+};
+use k3sup_rs_cluster::view::{ClusterView, DiskView, MemberView};
+use k3sup_rs_core::quorum::quorum;
 use sha2::{Digest, Sha256};
 
 use super::World;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::quorum::quorum;
-use k3sup_rs_cluster::view::{ClusterView, DiskView, MemberView};
-use k3sup_rs_cluster::protocol::{DiskSpeed, HostError, HostErrorKind, Measure, Measured, Opened, Reached, Vitals};
 
 /// The content of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! Snapshot tests of the rendered templates. `tests/suites/render.rs` validates the output with the
 //! programs that read it.
 
+use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
+
 use super::super::reach::fleet;
 use super::*;
-use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
 
 const TOKEN: &str = "hunter22hunter22hunter22hunter22";
 

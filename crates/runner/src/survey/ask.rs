@@ -1,14 +1,17 @@
 //! Builds the survey's reads for one host and interprets their results. Performs no I/O.
 
-use super::Depth;
+use k3sup_rs_ansible::modules::World;
 use k3sup_rs_cluster::checks::{HostSeen, PortSeen, SpaceSeen};
 use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{
+    CommandSpec, Listener, Measure, Measured, Observed, Read, ServiceFacts,
+};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::snapshots::SnapshotStanding;
-use crate::distribution::node_reads;
-use k3sup_rs_ansible::modules::World;
-use k3sup_rs_cluster::protocol::{CommandSpec, Listener, Measure, Measured, Observed, Read, ServiceFacts};
+
+use super::Depth;
 use crate::address::Place;
+use crate::distribution::node_reads;
 use crate::host::HostRun;
 
 /// The initial space that a server's store needs: two log segments, a snapshot and certificates.
@@ -53,7 +56,9 @@ pub(super) fn questions(place: Option<&Place>, host: &HostRun, depth: Depth) -> 
     reads.extend([path(&layout.binary), path(&layout.unit_file)]);
     // Only the check of cgroup v1 depends on the version.
     let cgroups = host.facts().and_then(|facts| facts.cgroups);
-    if node_reads(place).includes_kubernetes() && cgroups.is_some_and(|cgroups| cgroups.version == 1) {
+    if node_reads(place).includes_kubernetes()
+        && cgroups.is_some_and(|cgroups| cgroups.version == 1)
+    {
         reads.push(version(place));
     }
     if depth.node {
@@ -199,9 +204,10 @@ fn holder(found: &Listener) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::layout::{Distribution, Layout};
     use k3sup_rs_cluster::protocol::{PathFacts, PathKind};
+
+    use super::*;
 
     fn place() -> Place {
         Place {

@@ -10,16 +10,15 @@ mod network;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt as _;
+use k3sup_rs_ansible::modules::World;
+use k3sup_rs_cluster::checks::{ClockSeen, HostSeen, Scene, counters};
+use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
+use k3sup_rs_cluster::safety::Rule;
+use k3sup_rs_core::pki::token::Token;
 
 use super::Run;
 use super::gather::lost;
 use super::host::HostRun;
-use k3sup_rs_cluster::checks::counters;
-use k3sup_rs_cluster::checks::{ClockSeen, HostSeen, Scene};
-use k3sup_rs_cluster::safety::Rule;
-use k3sup_rs_ansible::modules::World;
-use k3sup_rs_core::pki::token::Token;
-use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
 
 /// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Depth, Looked};
 use k3sup_rs_cluster::checks::{Need, ProbeSeen, Wiring};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{DiskSpeed, Door, Measure, Measured, Observed, Opened, Reached, Read};
+use k3sup_rs_cluster::protocol::{
+    DiskSpeed, Door, Measure, Measured, Observed, Opened, Reached, Read,
+};
+
+use super::{Depth, Looked};
 use crate::Run;
 
 /// The timeout for probing one port, in milliseconds.

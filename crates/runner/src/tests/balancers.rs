@@ -1,7 +1,8 @@
 //! Tests of `site.yml` and `reset.yml` with load balancers.
 
-use super::*;
 use k3sup_rs_cluster::protocol::Facts;
+
+use super::*;
 use crate::fake::File;
 
 /// Returns the text of a file on a host.

@@ -14,7 +14,10 @@ fn assert_up(stage: &Stage) {
     for (name, host) in &world.hosts {
         assert!(host.running && host.enabled, "{name}");
         assert_eq!(host.started_with.as_ref(), Some(&world.configured(name)), "{name}");
-        assert!(!host.files.keys().any(|path| path.contains("/pending/")), "{name} has pending handlers");
+        assert!(
+            !host.files.keys().any(|path| path.contains("/pending/")),
+            "{name} has pending handlers"
+        );
     }
     for host in world.hosts.values().filter(|host| host.role == Some(Role::Server)) {
         let bootstrap = host.files.iter().find(|(path, _)| path.ends_with("bootstrap.yaml"));
@@ -368,7 +371,13 @@ fn the_lock_of_a_dead_process_of_this_machine_is_taken_over() {
         stage.world.lock().changes_left = Some(3);
         drop(stage.up().await);
         stage.world.lock().changes_left = None;
-        let left = stage.world.lock().host("server1").lock.clone().expect("the crashed run leaves its lock behind");
+        let left = stage
+            .world
+            .lock()
+            .host("server1")
+            .lock
+            .clone()
+            .expect("the crashed run leaves its lock behind");
         assert!(stage.up().await.is_err_and(|failure| failure.code == ExitCode::Locked));
         // The lock counts as live because this process holds it, so substitute a PID that does not
         // exist.

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use k3sup_rs_ansible::template::Vars;
+use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
 
 use super::event::{Event, Status, TaskResult};
 use super::fake::{FakeConnector, World};
 use super::*;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::Vars;
 
 /// A token secret that must never appear in the output.
 const SECRET: &str = "hunter22hunter22hunter22hunter22";
@@ -77,7 +77,10 @@ impl Stage {
         for (number, name) in names.iter().enumerate() {
             let mut vars = Vars::for_host(name.as_str());
             let address = format!("10.0.9.{}", number + 1);
-            vars.set("ansible_host", k3sup_rs_ansible::template::Var::Plain(address.as_str().into()));
+            vars.set(
+                "ansible_host",
+                k3sup_rs_ansible::template::Var::Plain(address.as_str().into()),
+            );
             self.fleet.hosts.push(FleetHost {
                 name: name.clone(),
                 role: Some(Role::LoadBalancer),

@@ -105,7 +105,8 @@ impl SshConfig {
             Some((before, last)) => (Some(before), last),
             None => (None, spec),
         };
-        let hop = Hop::parse(last).ok_or_else(|| format!("ProxyJump: `{last}` is not a valid host"))?;
+        let hop =
+            Hop::parse(last).ok_or_else(|| format!("ProxyJump: `{last}` is not a valid host"))?;
         let given = Options {
             user: hop.user,
             port: hop.port,

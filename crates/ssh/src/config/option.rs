@@ -63,12 +63,7 @@ pub enum Proxy {
 impl Options {
     /// Sets the option `keyword` (in lower case) unless it is already set. `place` is its location,
     /// for error messages.
-    pub fn set(
-        &mut self,
-        place: &str,
-        keyword: &str,
-        arguments: &[String],
-    ) -> Result<(), String> {
+    pub fn set(&mut self, place: &str, keyword: &str, arguments: &[String]) -> Result<(), String> {
         let one = || match arguments {
             [only] if !only.is_empty() => Ok(only.as_str()),
             [] => Err(format!("{keyword} has no value")),

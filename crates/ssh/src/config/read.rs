@@ -61,7 +61,10 @@ fn included(
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
     if depth > DEPTH_MAX {
-        return Err(format!("{}: includes are nested more than {DEPTH_MAX} files deep", path.display()));
+        return Err(format!(
+            "{}: includes are nested more than {DEPTH_MAX} files deep",
+            path.display()
+        ));
     }
     let mut lines = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -96,7 +99,9 @@ fn text(path: &Path, private: bool) -> io::Result<String> {
     let by_others = facts.mode() & 0o022 != 0 || ![0, own].contains(&facts.uid());
     // OpenSSH makes the same check: anyone who can write the file controls where connections go.
     if private && facts.is_file() && by_others {
-        return Err(io::Error::other("refusing to use the file because others can write it; run chmod 600 on it"));
+        return Err(io::Error::other(
+            "refusing to use the file because others can write it; run chmod 600 on it",
+        ));
     }
     if facts.len() > FILE_BYTES_MAX {
         return Err(io::Error::other("the file is too large to be an SSH configuration"));

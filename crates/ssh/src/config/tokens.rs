@@ -91,7 +91,8 @@ fn variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<Strin
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {
-        let (name, after) = after.split_once('}').ok_or(format!("`{text}`: `${{` is not closed"))?;
+        let (name, after) =
+            after.split_once('}').ok_or(format!("`{text}`: `${{` is not closed"))?;
         expanded.push_str(before);
         expanded.push_str(&value(name).ok_or(format!("${name} is not set"))?);
         rest = after;

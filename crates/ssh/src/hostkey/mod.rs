@@ -18,10 +18,9 @@ mod tests;
 use std::fmt;
 use std::path::PathBuf;
 
-use russh::keys::{Algorithm, Certificate, HashAlg, PublicKey};
-
 pub use decide::{Place, Verdict, decide};
 pub use records::{Record, parse};
+use russh::keys::{Algorithm, Certificate, HashAlg, PublicKey};
 
 use super::RemoteError;
 
@@ -128,8 +127,10 @@ impl HostKeys {
                 ),
             )),
             (Verdict::Authority(place), _) => Err(refused(
-                format!("{name} must show a host certificate ({place}), but offers the plain key \
-                     {fingerprint}"),
+                format!(
+                    "{name} must show a host certificate ({place}), but offers the plain key \
+                     {fingerprint}"
+                ),
                 format!("record the host's own key in {}", self.place()),
             )),
         }
@@ -171,7 +172,10 @@ impl HostKeys {
             }),
             (Some(why), _) => Err(refused(
                 format!("the certificate of {host} is not accepted: {why}"),
-                format!("have the certificate reissued, or record the host's own key in {}", self.place()),
+                format!(
+                    "have the certificate reissued, or record the host's own key in {}",
+                    self.place()
+                ),
             )),
         }
     }
@@ -222,7 +226,9 @@ impl fmt::Display for Verdict {
         match self {
             Self::Known => f.write_str("known"),
             Self::Unknown => f.write_str("not known"),
-            Self::Changed { place, known } => write!(f, "changed, the known key is {known} ({place})"),
+            Self::Changed { place, known } => {
+                write!(f, "changed, the known key is {known} ({place})")
+            }
             Self::Revoked(place) => write!(f, "revoked ({place})"),
             Self::Authority(place) => write!(f, "covered by an authority ({place})"),
         }

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use k3sup_rs_core::secret::Secret;
 use russh::client::{AuthResult, Handle, KeyboardInteractiveAuthResponse};
 use russh::keys::agent::client::AgentClient;
 use russh::keys::{HashAlg, PublicKey};
@@ -16,7 +17,6 @@ use super::public;
 use super::signer::Signer;
 use crate::RemoteError;
 use crate::target::{Agent, SshTarget};
-use k3sup_rs_core::secret::Secret;
 
 /// The maximum number of keys to offer if a password remains to be tried, which is one less than
 /// OpenSSH's `MaxAuthTries`. Without a password, the server sets the limit.

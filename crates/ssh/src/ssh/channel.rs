@@ -54,11 +54,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Runs a command line in the login shell on a new channel, on a terminal if `terminal` is set.
     /// Does not wait for the command to start.
-    pub(crate) async fn run(
-        &self,
-        command: &str,
-        terminal: bool,
-    ) -> Result<Pipe, RemoteError> {
+    pub(crate) async fn run(&self, command: &str, terminal: bool) -> Result<Pipe, RemoteError> {
         let failed = |error: russh::Error| RemoteError::Unreachable {
             message: format!("{}: cannot open a channel: {error}", self.peer),
             hint: None,

@@ -200,8 +200,10 @@ fn turned_away(target: &SshTarget, words: &str) -> RemoteError {
                  set PerSourcePenaltyExemptList in the host's sshd_config",
         )
     } else if words.contains("MaxStartups") {
-        Some("too many concurrent logins: try again, or raise MaxStartups in the host's \
-             sshd_config")
+        Some(
+            "too many concurrent logins: try again, or raise MaxStartups in the host's \
+             sshd_config",
+        )
     } else {
         None
     };

@@ -55,9 +55,9 @@ impl Hops {
         }
         let name = format!("jump host {}", hop.address);
         let told = |said: Progress| match said {
-            Progress::Learned { fingerprint } => progress(Progress::Warning(format!(
-                "{name}: recorded its host key: {fingerprint}"
-            ))),
+            Progress::Learned { fingerprint } => {
+                progress(Progress::Warning(format!("{name}: recorded its host key: {fingerprint}")))
+            }
             Progress::Warning(said) => progress(Progress::Warning(format!("{name}: {said}"))),
             _ => {}
         };

@@ -6,12 +6,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use k3sup_rs_core::secret::Secret;
 use russh::keys::{Algorithm, PrivateKey, decode_secret_key};
 use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use super::public::with_suffix;
-use k3sup_rs_core::secret::Secret;
 
 /// File names that OpenSSH tries (`IdentityFile` of `ssh_config(5)`). Only an agent can use the hardware-backed
 /// ones here.
@@ -102,7 +102,8 @@ fn read(path: &Path, ask: Option<&AskPassphrase>) -> Result<PrivateKey, String> 
         }
         Ok(key) => Ok(key),
         Err(russh::keys::Error::KeyIsEncrypted) => {
-            let mut why = "the key is encrypted and no passphrase is available; add it to ssh-agent";
+            let mut why =
+                "the key is encrypted and no passphrase is available; add it to ssh-agent";
             for _ in 0..PASSPHRASES_MAX {
                 let Some(passphrase) = ask.and_then(|ask| ask(path)) else { break };
                 match decode_secret_key(&text, Some(passphrase.expose())) {

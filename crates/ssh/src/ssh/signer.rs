@@ -49,7 +49,10 @@ impl russh::Signer for Signer<'_> {
             Self::File(keys, path) => {
                 let key = keys.load(path).await.map_err(SignError)?;
                 if key.public_key().key_data() != shown.public_key().key_data() {
-                    let why = format!("{}: the public key next to it belongs to a different key", path.display());
+                    let why = format!(
+                        "{}: the public key next to it belongs to a different key",
+                        path.display()
+                    );
                     return Err(SignError(why));
                 }
                 sign(&key, hash, data)

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use k3sup_rs_core::quorum::quorum;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _};
@@ -17,7 +18,6 @@ use super::net::wire::Lane;
 use super::shared::Shared;
 use super::status::{fresh, shows};
 use super::types::MemberNode;
-use k3sup_rs_core::quorum::quorum;
 use crate::store::types::{Command, MemberId, MemberRecord};
 
 /// The delay before a change is retried while another one is in progress.

@@ -11,14 +11,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use k3sup_rs_core::member::LogEnd;
+
 use super::config::peer_addresses;
-use super::entry;
 use super::log::vote_bytes;
 use super::machine::Beside;
-use super::snapfile;
 use super::snapshot::{SnapshotStore, name};
 use super::types::{MemberNode, Membership, Payload, StoredMembership, Vote};
-use k3sup_rs_core::member::LogEnd;
+use super::{entry, snapfile};
 use crate::store::codec;
 use crate::store::snapshot::SnapshotReader;
 use crate::store::state::State;

@@ -70,7 +70,9 @@ pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     let info = reader.info().clone();
     if checked.revision != info.header.revision {
         let (says, holds) = (info.header.revision, checked.revision);
-        return Err(invalid(format!("the header specifies revision {says}, but the data has revision {holds}")));
+        return Err(invalid(format!(
+            "the header specifies revision {says}, but the data has revision {holds}"
+        )));
     }
     meta(&info.header)?;
     Ok((info, checked))

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use k3sup_rs_core::fs::create_private_dir;
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
@@ -19,7 +20,6 @@ use super::config::{Observer, observed};
 use super::entry::log_id;
 use super::snapfile;
 use super::types::{LogId, SnapshotMeta, TypeConfig};
-use k3sup_rs_core::fs::create_private_dir;
 use crate::store::snapshot::{SnapshotReader, verify_file};
 use crate::store::state::State;
 use crate::store::types::ClusterId;

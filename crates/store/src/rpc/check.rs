@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use pb::request_op::Request as Op;
 use prost::Message;
 
 use super::errors::ApiError;
 use super::pb::etcdserverpb as pb;
-use pb::request_op::Request as Op;
 
 /// Rejects a request that is too large for the log.
 pub(crate) fn size(request: &impl Message, bytes_max: usize) -> Result<(), ApiError> {

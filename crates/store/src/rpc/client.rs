@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use pb::auth_client::AuthClient;
+use pb::cluster_client::ClusterClient;
+use pb::kv_client::KvClient;
+use pb::lease_client::LeaseClient;
+use pb::maintenance_client::MaintenanceClient;
+use pb::watch_client::WatchClient;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -21,12 +27,6 @@ use tonic::transport::Endpoint;
 use super::pb::etcdserverpb as pb;
 use super::session::Session;
 pub use super::session::User;
-use pb::auth_client::AuthClient;
-use pb::cluster_client::ClusterClient;
-use pb::kv_client::KvClient;
-use pb::lease_client::LeaseClient;
-use pb::maintenance_client::MaintenanceClient;
-use pb::watch_client::WatchClient;
 
 /// The connection timeout for one member, after which the next is tried.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);

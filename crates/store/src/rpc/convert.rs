@@ -3,7 +3,10 @@
 //! Data to be stored is copied out of its receive buffer, because a slice would keep the whole
 //! buffer, at least 8 KiB, alive for the lifetime of the key.
 
+use authpb::permission::Type;
 use bytes::Bytes;
+use pb::request_op::Request as Op;
+use pb::response_op::Response as Answer;
 
 use super::errors::ApiError;
 use super::pb::{authpb, etcdserverpb as pb, mvccpb};
@@ -13,9 +16,6 @@ use crate::store::types::{
     KeyRange, KeyValue, MemberId, OpOutcome, Put, RangeQuery, RangeResult, SortOrder, SortTarget,
     Txn, TxnOp, TxnOutcome,
 };
-use authpb::permission::Type;
-use pb::request_op::Request as Op;
-use pb::response_op::Response as Answer;
 
 /// Builds the header of a response inside a transaction, in which only the revision is set.
 fn inner_header(revision: i64) -> pb::ResponseHeader {

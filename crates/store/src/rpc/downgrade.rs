@@ -5,6 +5,7 @@
 //! order are etcd's (`server/etcdserver/v3_server.go`).
 
 use bytes::Bytes;
+use pb::downgrade_request::DowngradeAction as Action;
 use tonic::Request;
 
 use super::ETCD_API_VERSION;
@@ -13,7 +14,6 @@ use super::errors::ApiError;
 use super::member::{Member, On};
 use super::pb::etcdserverpb as pb;
 use crate::store::types::{Caller, Command, Reply};
-use pb::downgrade_request::DowngradeAction as Action;
 
 /// The system record that holds the target version while a downgrade is in progress.
 const RECORD: &str = "etcd/downgrade";

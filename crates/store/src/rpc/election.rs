@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use pb::request_op::Request as Op;
 use tonic::{Code, Request, Response, Status};
 
 use super::member::Member;
@@ -15,7 +16,6 @@ use super::recipe::{
     Place, Recipe, created_at, end, first_created, first_read, get, key, op, prefix, revision,
     watched,
 };
-use pb::request_op::Request as Op;
 
 /// The Election service of a member.
 #[derive(Clone)]

@@ -2,11 +2,11 @@
 //! serving as long as it runs. Cluster health is reported over HTTP (`/readyz`).
 
 use futures::stream::{self, BoxStream, StreamExt};
+use pb::health_check_response::ServingStatus;
 use tonic::{Request, Response, Status};
 
 use super::member::Member;
 use super::pb::grpc::health::v1 as pb;
-use pb::health_check_response::ServingStatus;
 
 /// The Health service of a member.
 #[derive(Clone)]

@@ -3,6 +3,7 @@
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
+use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::caller::{Credentials, signed};
@@ -10,7 +11,6 @@ use super::errors::ApiError;
 use super::member::{Member, On, needs_leader};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
-use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 use crate::store::types::{Caller, Command, LeaseId, Reply};
 
 /// The maximum number of attempts to pick an unused random lease ID. Two IDs collide with a

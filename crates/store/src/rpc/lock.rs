@@ -1,5 +1,6 @@
 //! The Lock service.
 
+use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
 use super::member::Member;
@@ -9,7 +10,6 @@ use super::pb::v3lockpb::{self, lock_server};
 use super::recipe::{
     Place, Recipe, created_at, first_created, first_read, get, key, op, prefix, revision,
 };
-use pb::request_op::Request as Op;
 
 /// The Lock service of a member.
 #[derive(Clone)]

@@ -5,6 +5,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt};
+use pb::alarm_request::AlarmAction;
 use prometheus::{Histogram, HistogramTimer};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
@@ -19,7 +20,6 @@ use super::pb::etcdserverpb as pb;
 use super::{ETCD_API_VERSION, SNAPSHOT_VERSION};
 use crate::store::mvcc::KeyHash;
 use crate::store::types::{AlarmKind, Command, MemberId, Reply};
-use pb::alarm_request::AlarmAction;
 
 /// The number of snapshot bytes per message.
 const SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
@@ -15,7 +16,6 @@ use super::gateway::Access;
 use super::limits::Limits;
 use super::metrics::{Metrics, Rpc};
 use super::pb::etcdserverpb::ResponseHeader;
-use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
 use crate::store::state::{Size, State};
 use crate::store::types::{AlarmKind, ClusterId, Command, MemberId, Reply, Revision};

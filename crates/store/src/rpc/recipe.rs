@@ -5,8 +5,10 @@
 //! there.
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream;
+use futures::{StreamExt, stream};
+use pb::kv_server::Kv;
+use pb::lease_server::Lease;
+use pb::request_op::Request as Op;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
@@ -17,9 +19,6 @@ use super::pb::etcdserverpb as pb;
 use super::pb::mvccpb::KeyValue;
 use super::pb::mvccpb::event::EventType;
 use super::watch::WatchService;
-use pb::kv_server::Kv;
-use pb::lease_server::Lease;
-use pb::request_op::Request as Op;
 
 /// The TTL in seconds of the lease granted when a request specifies none.
 const LEASE_SECONDS: i64 = 60;

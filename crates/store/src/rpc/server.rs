@@ -39,9 +39,8 @@ use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::member::Member;
 use super::metrics::Metrics;
-use super::pb::etcdserverpb as pb;
 use super::pb::grpc::health::v1::health_server::HealthServer;
-use super::pb::{v3electionpb, v3lockpb};
+use super::pb::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use super::policed::Policed;
 use super::watch::{self, WatchService};
 

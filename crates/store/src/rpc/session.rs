@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt as _, Full};
+use k3sup_rs_core::secret::Secret;
 use tokio::sync::Mutex;
 use tonic::body::Body;
 use tonic::transport::Channel;
@@ -17,7 +18,6 @@ use tower::{Service, ServiceExt as _};
 use super::errors::ApiError;
 use super::pb::etcdserverpb::AuthenticateRequest;
 use super::pb::etcdserverpb::auth_client::AuthClient;
-use k3sup_rs_core::secret::Secret;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

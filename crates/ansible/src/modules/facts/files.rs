@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
+use k3sup_rs_cluster::protocol::Facts;
 use serde_json::{Map, Value as Json, json};
 
 use super::{distribution, line, major, plain_text, word};
-use k3sup_rs_cluster::protocol::Facts;
 
 type Files = BTreeMap<String, String>;
 

@@ -1,11 +1,11 @@
 //! The `cron_gap` filter, which computes the longest interval of a cron schedule.
 
 use chrono::{DateTime, TimeDelta, Utc};
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 
 use super::{add_filter, invalid, text_of};
-use k3sup_rs_cluster::snapshots::schedule::Schedule;
 
 /// The maximum number of occurrences examined: slightly more than a week of minutes.
 const TIMES: usize = 11_000;

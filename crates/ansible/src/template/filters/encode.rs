@@ -2,6 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use k3sup_rs_core::yaml;
+use k3sup_rs_core::yaml::Looks;
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 use serde_json::Value as Json;
@@ -9,8 +11,6 @@ use serde_json::Value as Json;
 use super::{Args, add_filter, invalid, text_of};
 use crate::template::json::{from_json, to_json};
 use crate::template::python;
-use k3sup_rs_core::yaml;
-use k3sup_rs_core::yaml::Looks;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "b64encode", |value, args| {

@@ -1,5 +1,7 @@
 //! Filters for hashing and for `ansible-vault` encryption.
 
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::vault;
 use md5::Md5;
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
@@ -7,9 +9,7 @@ use sha1::{Digest, Sha1};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use super::{Args, add_filter, invalid, text_of};
-use k3sup_rs_core::secret::Secret;
 use crate::template::scope::{current, outside};
-use k3sup_rs_core::vault;
 
 /// The default namespace of Ansible's `to_uuid`.
 const NAMESPACE: &str = "361E6D51-FAEC-444A-9079-341386DA8E2E";
@@ -135,9 +135,7 @@ pub(in crate::template) fn crypt(
             (5, crypt_letters(&hash, 10, |n| [n * 21 % 30, (n * 21 + 10) % 30, (n * 21 + 20) % 30]))
         }
         other => {
-            return Err(invalid(format!(
-                "unknown password hash `{other}`; use sha512 or sha256"
-            )));
+            return Err(invalid(format!("unknown password hash `{other}`; use sha512 or sha256")));
         }
     };
     let said = if rounds == ROUNDS { String::new() } else { format!("rounds={rounds}$") };

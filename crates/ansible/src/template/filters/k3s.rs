@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_cluster::k3s::installed;
+use k3sup_rs_cluster::rolling::skew::{Version, store_refusal};
+use k3sup_rs_core::version::of_k3s;
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 use serde_json::{Map, Value as Json};
 
 use super::super::json::{from_json, to_json};
 use super::{add_filter, invalid, items_of, text_of};
-use k3sup_rs_cluster::k3s::installed;
-use k3sup_rs_cluster::rolling::skew::{Version, store_refusal};
-use k3sup_rs_core::version::of_k3s;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "k3s_settings", |arguments, _| of_arguments(arguments));
@@ -139,6 +139,10 @@ mod tests {
             "v1.33.11+k3s1 has etcd 3.6, and etcd 3.5 in v1.33.10+k3s1 does not start on its data"
         );
         assert_eq!(refusal("k3s version v1.33.10+k3s1", "k3s version v1.33.9+k3s1"), "");
-        assert_eq!(refusal("", "k3s version v1.33.10+k3s1"), "", "the previous binary reported no version");
+        assert_eq!(
+            refusal("", "k3s version v1.33.10+k3s1"),
+            "",
+            "the previous binary reported no version"
+        );
     }
 }

@@ -54,8 +54,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(tuples(permute(&items, length, false)?))
     });
     add_filter(env, "combinations", |list, args| {
-        let length =
-            args.need("r")?.as_usize().ok_or_else(|| invalid("`r` must be an integer"))?;
+        let length = args.need("r")?.as_usize().ok_or_else(|| invalid("`r` must be an integer"))?;
         Ok(tuples(permute(&items_of(list)?, length, true)?))
     });
     add_filter(env, "zip", |list, args| zip(list, args, false));

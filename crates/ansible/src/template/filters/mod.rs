@@ -20,8 +20,13 @@ mod time;
 
 use std::sync::Arc;
 
+pub(super) use args::{Args, is_yes};
+pub(super) use hashes::{crypt, random_text};
+pub(super) use lists::{below, columns};
+pub(super) use maps::pairs_of;
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind};
+pub(super) use paths::{dirname, expand_home, join, normal};
 
 use super::engine::attempt;
 use super::error::TemplateError;
@@ -31,12 +36,6 @@ use super::json::{from_json, to_json};
 use super::lookups;
 use super::outside::Plugin;
 use super::scope::{Scope, current};
-
-pub(super) use args::{Args, is_yes};
-pub(super) use hashes::{crypt, random_text};
-pub(super) use lists::{below, columns};
-pub(super) use maps::pairs_of;
-pub(super) use paths::{dirname, expand_home, join, normal};
 
 /// Adds all filters, tests and functions, each also under its collection's name
 /// (`ansible.builtin.…`).

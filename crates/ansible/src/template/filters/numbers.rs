@@ -158,7 +158,9 @@ fn human_to_bytes(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let is_named =
         unit.len() == 1 || unit == shown || unit.to_lowercase() == format!("{name}{long}");
     if !is_named {
-        return Err(invalid(format!("`{text}`: the unit must be `{shown}` or `{first}`, not `{unit}`")));
+        return Err(invalid(format!(
+            "`{text}`: the unit must be `{shown}` or `{first}`, not `{unit}`"
+        )));
     }
     truncated((number * 2_f64.powi(*shift)).round_ties_even()).map(Value::from).ok_or_else(wrong)
 }

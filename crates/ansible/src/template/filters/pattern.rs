@@ -30,7 +30,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
             None | Some("python") => "()[]{}?*+-|^$\\.&~# \t\n\r\u{b}\u{c}",
             Some("posix_basic") => "].[^$*\\",
             Some(other) => {
-                return Err(invalid(format!("unknown `re_type` `{other}`; use python or posix_basic")));
+                return Err(invalid(format!(
+                    "unknown `re_type` `{other}`; use python or posix_basic"
+                )));
             }
         };
         let mut out = String::with_capacity(text.len());
@@ -112,9 +114,9 @@ fn search(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let mut texts = Vec::new();
     for group in &groups {
         let name = text_of(group)?;
-        let name = name
-            .strip_prefix('\\')
-            .ok_or_else(|| invalid(format!("a group must be `\\\\1` or `\\\\g<name>`, not `{name}`")))?;
+        let name = name.strip_prefix('\\').ok_or_else(|| {
+            invalid(format!("a group must be `\\\\1` or `\\\\g<name>`, not `{name}`"))
+        })?;
         let name = name.strip_prefix("g<").map_or(name, |name| name.trim_end_matches('>'));
         let count = pattern.groups().count();
         let part = match name.parse::<usize>() {

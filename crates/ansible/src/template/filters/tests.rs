@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::path::Path;
 
+use k3sup_rs_core::vault;
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
@@ -10,7 +11,6 @@ use super::{Args, add_test, invalid, is_yes, items_of, text_of};
 use crate::template::outside::Entry;
 use crate::template::scope::outside;
 use crate::template::version::{compare_loose, compare_python, compare_semantic};
-use k3sup_rs_core::vault;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     for name in ["version", "version_compare"] {

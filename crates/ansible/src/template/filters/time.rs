@@ -56,9 +56,11 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let moment = |value: &Value| value.downcast_object_ref::<Moment>().map(|moment| moment.0);
         match (moment(&left), moment(&right)) {
             (Some(left), Some(right)) => Ok(Value::from_object(Span(left - right))),
-            _ => {
-                Err(invalid(format!("cannot compute the difference of a {} and a {}", left.kind(), right.kind())))
-            }
+            _ => Err(invalid(format!(
+                "cannot compute the difference of a {} and a {}",
+                left.kind(),
+                right.kind()
+            ))),
         }
     });
 }

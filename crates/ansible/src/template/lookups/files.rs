@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use k3sup_rs_core::vault;
 use minijinja::Error;
 use minijinja::value::{Value, ValueKind};
 
@@ -14,7 +15,6 @@ use crate::template::header::Syntax;
 use crate::template::json::to_json;
 use crate::template::scope::Scope;
 use crate::template::vars::Var;
-use k3sup_rs_core::vault;
 
 /// Returns the directories to search for files, nearest first.
 pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {
@@ -77,7 +77,9 @@ fn found_path(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
         return Ok(path);
     }
     let places = search_path(scope).join(", ");
-    Err(invalid(format!("cannot find the file `{name}` in {places} or their `{kind}/` subdirectories")))
+    Err(invalid(format!(
+        "cannot find the file `{name}` in {places} or their `{kind}/` subdirectories"
+    )))
 }
 
 pub(super) fn file(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {

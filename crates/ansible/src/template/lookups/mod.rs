@@ -6,7 +6,6 @@ mod outer;
 mod tables;
 
 pub(super) use files::{search_path, text as text_of_file};
-
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error};
 use serde_json::{Map, Value as Json};
@@ -148,10 +147,15 @@ fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     let of_project = outside.filter(|outside| outside.has_plugin(Plugin::Lookup, name));
     let Some(plugin) = of_project else {
         let known: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
-        return Err(invalid(match k3sup_rs_core::yaml::did_you_mean(short, known.iter().copied()) {
-            Some(near) => format!("unknown lookup `{name}`; did you mean `{near}`?"),
-            None => format!("unknown lookup `{name}`; the available lookups are {}", known.join(", ")),
-        }));
+        return Err(invalid(
+            match k3sup_rs_core::yaml::did_you_mean(short, known.iter().copied()) {
+                Some(near) => format!("unknown lookup `{name}`; did you mean `{near}`?"),
+                None => format!(
+                    "unknown lookup `{name}`; the available lookups are {}",
+                    known.join(", ")
+                ),
+            },
+        ));
     };
     let terms: Vec<Json> = call.terms.iter().map(to_json).collect::<Result<_, _>>()?;
     let mut named = Map::new();

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use k3sup_rs_core::secret::Secret;
 use minijinja::Error;
 use minijinja::value::Value;
 
 use super::files::base;
 use super::{Args, Call, invalid, items_of, outside};
 use crate::pattern::{Flags, Pattern};
-use k3sup_rs_core::secret::Secret;
 use crate::template::filters::{crypt, expand_home, join, normal, pairs_of, random_text, text_of};
 use crate::template::outside::Request;
 

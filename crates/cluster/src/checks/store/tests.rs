@@ -1,8 +1,8 @@
 use super::*;
 use crate::checks::counters::Counters;
 use crate::layout::Role;
-use crate::view::{DiskView, NodeView};
 use crate::protocol::ServiceFacts;
+use crate::view::{DiskView, NodeView};
 
 const NOW: u64 = 1_800_000_000;
 

@@ -14,14 +14,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::layout::Role;
 use command::Command;
-
 pub use command::without_flags;
 pub use environment::with_variables;
+use serde::{Deserialize, Serialize};
 pub use settings::{Settings, as_config, changes, of_arguments};
+
+use super::super::layout::Role;
 
 /// The header of every file that k3sup-rs writes.
 const OWN: &str = "# Written by k3sup-rs";

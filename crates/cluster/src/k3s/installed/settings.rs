@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::yaml;
 use serde_json::{Map, Value as Json};
 
 use super::super::flags::unknown_setting_warning;
 use super::command::{Command, Flag};
-use k3sup_rs_core::yaml;
 
 /// The values of each setting: several for a list, otherwise one.
 pub type Settings = BTreeMap<String, Vec<String>>;

@@ -8,10 +8,11 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::s3::S3Settings;
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
+
+use super::s3::S3Settings;
 
 /// Settings that must not appear in a command line, and the variables that K3s reads them from.
 const SECRET_VARIABLES: [(&str, &str); 2] =
@@ -113,8 +114,9 @@ fn supervisor_url(installed: &Installed) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+
+    use super::*;
 
     const HELP_1_21: &str = "OPTIONS:\n   --data-dir value, -d value  a\n   --s3  b\n   \
         --s3-bucket value  c\n   --s3-secret-key value  d [$AWS_SECRET_ACCESS_KEY]\n   \

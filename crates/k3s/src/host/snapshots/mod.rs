@@ -7,19 +7,18 @@ mod standing;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use regex::Regex;
-
-use super::settings::effective;
+use command::{Invocation, SupportedFlags};
 use k3sup_rs_cluster::k3s::diagnose::telling_lines;
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_executor::commands;
-use k3sup_rs_executor::blocking;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, SavedSnapshot};
-use command::{Invocation, SupportedFlags};
+use k3sup_rs_executor::{blocking, commands};
+use regex::Regex;
 use s3::S3Settings;
 pub use standing::standing;
+
+use super::settings::effective;
 
 /// The timeout for one `k3s etcd-snapshot` call, including its upload.
 const TIMEOUT_MS: u64 = 900_000;

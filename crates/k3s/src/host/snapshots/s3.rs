@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde_json::{Value as Json, json};
-
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::K3sNode;
-use crate::host::kubectl_with_input;
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::wire::Sent;
-use k3sup_rs_core::secret::Secret;
+use serde_json::{Value as Json, json};
+
+use crate::host::kubectl_with_input;
 
 const CONFIG_SECRET: &str = "etcd-s3-config-secret";
 const ENDPOINT_CA: &str = "etcd-s3-endpoint-ca";

@@ -5,17 +5,17 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::{DateTime, Local};
-
-use super::s3::S3Settings;
 use k3sup_rs_cluster::k3s::installed::Installed;
 use k3sup_rs_cluster::layout::K3sNode;
+use k3sup_rs_cluster::protocol::HostError;
+use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotStanding};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
+
+use super::s3::S3Settings;
 
 /// K3s's default for `etcd-snapshot-schedule-cron` (`pkg/cli/cmds/server.go`).
 const DEFAULT_SCHEDULE: &str = "0 */12 * * *";

@@ -3,11 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::node::client::LOCAL_TOKEN_FILE;
-use crate::node::identity::DataDir;
 use k3sup_rs_core::pki::inspect::Facts;
 use k3sup_rs_core::pki::{KeyPairPem, files, token};
 use k3sup_rs_core::secret::Secret;
+
+use crate::node::client::LOCAL_TOKEN_FILE;
+use crate::node::identity::DataDir;
 
 const CA: &str = "server-ca.crt";
 const CERTIFICATE: &str = "client.crt";

@@ -13,16 +13,16 @@ use http::{HeaderMap, StatusCode, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use k3sup_rs_cluster::view::{CertificateView, ClusterView};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::token::{ca_hash, split};
+use k3sup_rs_core::secret::Secret;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use k3sup_rs_cluster::view::{CertificateView, ClusterView};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::pki::token::{ca_hash, split};
-use k3sup_rs_core::secret::Secret;
 
 /// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,7 +9,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use files::AgentFiles;
+pub use files::is_registered;
 use futures::future::BoxFuture;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, CLIENT_PORT, SUPERVISOR_PORT};
+use k3sup_rs_core::pki::{KeyPairPem, tls};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -20,12 +25,6 @@ use super::context::HEARTBEAT_INTERVAL;
 use super::host;
 use super::http::{Answer, Connector, HttpError};
 use super::wire::Servers;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, CLIENT_PORT, SUPERVISOR_PORT};
-use k3sup_rs_core::pki::{KeyPairPem, tls};
-use files::AgentFiles;
-
-pub use files::is_registered;
 
 /// The timeout for a request to one server.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -227,7 +226,12 @@ impl Shared {
                 }
             }
             401 | 403 | 410 => self.enter_again().await.map_err(|failure| failure.message)?,
-            status => return Err(format!("the server responded with status {status}: {}", answer.text())),
+            status => {
+                return Err(format!(
+                    "the server responded with status {status}: {}",
+                    answer.text()
+                ));
+            }
         }
         *self.heard.lock() = Some(Instant::now());
         Ok(())

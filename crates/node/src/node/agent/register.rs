@@ -3,22 +3,22 @@
 use std::time::Duration;
 
 use http::HeaderValue;
-
-use super::files::AgentFiles;
-use super::{RETRY_INTERVAL, broken};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use crate::node::config::{AgentConfig, ServerUrl};
-use crate::node::host;
-use crate::node::http::{Answer, Connector, HttpError, basic};
-use crate::node::records::unix_now;
-use crate::node::trust::{self, TrustError};
-use crate::node::wire::{PROTOCOL, RegisterAnswer, RegisterRequest, Sent, Servers};
 use k3sup_rs_core::pki::authority::{fresh_key, public_key};
 use k3sup_rs_core::pki::inspect::Facts;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
 use k3sup_rs_core::pki::tree::RENEW_DAYS;
 use k3sup_rs_core::pki::{KeyPairPem, PkiError, Token, TokenError, tls};
 use k3sup_rs_core::secret::Secret;
+
+use super::files::AgentFiles;
+use super::{RETRY_INTERVAL, broken};
+use crate::node::config::{AgentConfig, ServerUrl};
+use crate::node::host;
+use crate::node::http::{Answer, Connector, HttpError, basic};
+use crate::node::records::unix_now;
+use crate::node::trust::{self, TrustError};
+use crate::node::wire::{PROTOCOL, RegisterAnswer, RegisterRequest, Sent, Servers};
 
 /// The timeout for one server, which has to hash a password and write to the store.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -16,13 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+pub use pool::Pool;
+pub use state::{Saved, load, save};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-
-pub use pool::Pool;
-pub use state::{Saved, load, save};
 
 /// The timeout for dialing a server.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);

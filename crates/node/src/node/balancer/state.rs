@@ -4,9 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
 use k3sup_rs_core::fs::write_atomic;
+use serde::{Deserialize, Serialize};
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,10 +4,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::schema::{Command, FLAGS, Flag, K3S_ONLY, Kind, refusal};
-use super::source::{Given, Origin, Values};
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
+
+use super::schema::{Command, FLAGS, Flag, K3S_ONLY, Kind, refusal};
+use super::source::{Given, Origin, Values};
 
 /// Reads `path` and `path.d/*.yaml`. If `required` is set, the file or a drop-in must exist;
 /// otherwise a missing file yields no values.

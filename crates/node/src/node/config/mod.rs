@@ -19,12 +19,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+pub use etcd::EtcdArgs;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
-
-pub use etcd::EtcdArgs;
 pub use parse::ServerUrl;
 pub use schema::Command;
 pub use snapshots::{S3Config, SnapshotConfig};
@@ -202,8 +201,10 @@ pub fn gather(
     let required = named.is_some();
     let path = named.unwrap_or_else(default_file);
     if ["http://", "https://"].iter().any(|scheme| path.to_string_lossy().starts_with(scheme)) {
-        let message =
-            format!("{}: unlike K3s, this node cannot read its configuration from a URL", path.display());
+        let message = format!(
+            "{}: unlike K3s, this node cannot read its configuration from a URL",
+            path.display()
+        );
         return Err(ConfigError(vec![message]));
     }
     let file = file::read(&path, command, required).map_err(|findings| {
@@ -221,7 +222,8 @@ impl ServerConfig {
         let node = reader.node();
         let bind_address = reader.address("bind-address");
         let advertise_address = reader.address("advertise-address");
-        let https_listen_port = reader.port("https-listen-port", k3sup_rs_core::limits::SUPERVISOR_PORT);
+        let https_listen_port =
+            reader.port("https-listen-port", k3sup_rs_core::limits::SUPERVISOR_PORT);
         let bundle = config_file.parent().unwrap_or(Path::new("/")).join("k3sup.yaml");
         let config = Self {
             cluster_init: reader.switch("cluster-init"),

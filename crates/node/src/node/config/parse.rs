@@ -5,12 +5,13 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_core::secret::Secret;
+
 use super::etcd::EtcdArgs;
 use super::schema::FLAGS;
 use super::source::{Given, Values, split};
 use super::{ConfigError, NodeConfig};
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_core::secret::Secret;
 
 /// The valid taint effects.
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -126,7 +127,10 @@ impl<'a> Reader<'a> {
         let parsed = given.text.expose().parse().ok();
         if parsed.is_none() {
             let text = given.text.expose();
-            self.refuse_at(given, &format!("--{name} must be a non-negative number, found `{text}`"));
+            self.refuse_at(
+                given,
+                &format!("--{name} must be a non-negative number, found `{text}`"),
+            );
         }
         parsed
     }
@@ -156,7 +160,10 @@ impl<'a> Reader<'a> {
         let parsed = given.text.expose().parse().ok().filter(|port| *port != 0);
         parsed.unwrap_or_else(|| {
             let text = given.text.expose();
-            self.refuse_at(given, &format!("--{name} must be a port from 1 to 65535, found `{text}`"));
+            self.refuse_at(
+                given,
+                &format!("--{name} must be a port from 1 to 65535, found `{text}`"),
+            );
             default
         })
     }
@@ -288,7 +295,10 @@ impl<'a> Reader<'a> {
                 taints.push(text.to_owned());
             } else {
                 let effects = EFFECTS.join(", ");
-                self.refuse_at(given, &format!("--node-taint must be key=value:effect ({effects})"));
+                self.refuse_at(
+                    given,
+                    &format!("--node-taint must be key=value:effect ({effects})"),
+                );
             }
         }
         taints

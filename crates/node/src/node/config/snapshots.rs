@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::parse::Reader;
 use k3sup_rs_cluster::snapshots::check_base;
 use k3sup_rs_cluster::snapshots::endpoint::is_plain_http;
 use k3sup_rs_cluster::snapshots::schedule::{Schedule, duration};
-use crate::node::wire::Sent;
 use k3sup_rs_core::secret::Secret;
+use serde::{Deserialize, Serialize};
+
+use super::parse::Reader;
+use crate::node::wire::Sent;
 
 /// The default snapshot schedule, as in K3s.
 const SCHEDULE_DEFAULT: &str = "0 */12 * * *";

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::schema::{Command, FLAGS, Flag, Kind};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::Mark;
+
+use super::schema::{Command, FLAGS, Flag, Kind};
 
 /// The origin of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,9 +10,10 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::os::unix::fs::FileExt as _;
 
-use super::{DatabaseError, HashCheck, body, hash, schema};
 use k3sup_rs_store::store::bolt::{Database, Writer};
 use k3sup_rs_store::store::types::Revision;
+
+use super::{DatabaseError, HashCheck, body, hash, schema};
 
 /// Copies the snapshot `from` into the empty file `to`, with a revision of at least `minimum` that is marked as
 /// compacted, and appends the hash of the copy. Keys, values and their own revisions do not change. Returns the new

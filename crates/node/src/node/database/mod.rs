@@ -19,17 +19,15 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-use sha2::{Digest as _, Sha256};
-
-pub use k3sup_rs_store::store::bolt::looks_like_one;
 pub use bump::bump_revision;
+use k3sup_rs_store::store::bolt::BoltError;
+pub use k3sup_rs_store::store::bolt::looks_like_one;
+use k3sup_rs_store::store::state::ImportError;
 pub(crate) use read::load;
+use sha2::{Digest as _, Sha256};
 pub use status::{Status, status};
 pub(crate) use tell::tell;
 pub(crate) use write::write;
-
-use k3sup_rs_store::store::bolt::BoltError;
-use k3sup_rs_store::store::state::ImportError;
 
 /// The alignment of an etcd database. A snapshot has a SHA-256 appended after it (etcd
 /// `etcdutl/snapshot/v3_snapshot.go`).
@@ -64,7 +62,9 @@ pub enum DatabaseError {
     #[error("it has no hash at its end: it is truncated, or a copy of a data directory's database")]
     NoHash,
     /// The file size is not valid for a database.
-    #[error("it is truncated: its size is not a multiple of 512, with or without a trailing SHA-256")]
+    #[error(
+        "it is truncated: its size is not a multiple of 512, with or without a trailing SHA-256"
+    )]
     Size,
     /// The database has no `key` bucket.
     #[error("it is not an etcd database: it has no bucket `key`")]
@@ -122,7 +122,10 @@ pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
         let want = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(chunk.len());
         let read = file.read_at(chunk.get_mut(..want).unwrap_or_default(), at)?;
         if read == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file shrank while it was being read"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the file shrank while it was being read",
+            ));
         }
         hasher.update(chunk.get(..read).unwrap_or_default());
         at += read as u64;

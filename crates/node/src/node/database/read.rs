@@ -5,9 +5,6 @@ use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::schema::{self, LeaseRecord, RoleRecord, UserRecord};
-use super::{DatabaseError, HashCheck, body};
 use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 use k3sup_rs_store::raft::reset::Loaded;
 use k3sup_rs_store::rpc::convert;
@@ -18,6 +15,9 @@ use k3sup_rs_store::store::lease::Lease;
 use k3sup_rs_store::store::mvcc::Numbers;
 use k3sup_rs_store::store::state::{Applied, Assembly, Header, Piece};
 use k3sup_rs_store::store::types::{ClusterId, MemberRecord, Revision};
+
+use super::schema::{self, LeaseRecord, RoleRecord, UserRecord};
+use super::{DatabaseError, HashCheck, body};
 
 /// The largest accepted number, which leaves headroom for future terms and log entries.
 const NUMBER_MAX: u64 = u64::MAX / 2;

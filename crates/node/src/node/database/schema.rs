@@ -1,11 +1,10 @@
 //! The buckets of etcd's database and their encodings (etcd `server/storage/schema/bucket.go`).
 
-use serde::Serialize;
-
 use k3sup_rs_store::rpc::convert;
 use k3sup_rs_store::rpc::pb::{authpb, mvccpb};
 use k3sup_rs_store::store::mvcc::Version;
 use k3sup_rs_store::store::types::{MemberId, Revision};
+use serde::Serialize;
 
 /// The key-value pairs, by revision.
 pub(super) const KEY: &str = "key";

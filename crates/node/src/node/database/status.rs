@@ -3,9 +3,10 @@
 
 use std::fs::File;
 
-use super::{Body, DatabaseError, schema};
 use k3sup_rs_store::store::bolt::{BoltError, Database};
 use k3sup_rs_store::store::types::Revision;
+
+use super::{Body, DatabaseError, schema};
 
 /// The summary numbers of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,13 +6,13 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::Bytes;
-use prost::Message as _;
-
-use super::{Body, DatabaseError, schema};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_store::rpc::pb::mvccpb;
 use k3sup_rs_store::store::bolt::{BoltError, Bucket, Database};
 use k3sup_rs_store::store::types::{ClusterId, Revision};
+use prost::Message as _;
+
+use super::{Body, DatabaseError, schema};
 
 /// The summary of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

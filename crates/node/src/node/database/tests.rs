@@ -6,13 +6,15 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k3sup_rs_store::store::auth::{Access, AuthChange, Permission};
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{
+    AlarmKind, Command, DeleteRange, KeyRange, MemberRecord, Put, RangeQuery, Txn, TxnOp,
+};
 use proptest::prelude::*;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use k3sup_rs_store::store::auth::{Access, AuthChange, Permission};
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{AlarmKind, Command, DeleteRange, KeyRange, MemberRecord, Put, RangeQuery, Txn, TxnOp};
 
 const CLUSTER: u64 = 0xC1_u64;
 
@@ -238,7 +240,9 @@ fn what_etcd_would_not_write_is_refused() {
     assert!(with(schema::KEY, &at, b"\xff\xff").contains("bucket `key` is damaged"));
     // A pair of another revision.
     let pair = [0x0a, 1, b'k', 0x10, 4, 0x18, 4, 0x20, 1];
-    assert!(with(schema::KEY, &at, &pair).contains("revision 5 holds an entry of another revision"));
+    assert!(
+        with(schema::KEY, &at, &pair).contains("revision 5 holds an entry of another revision")
+    );
     let leased = [0x0a, 1, b'k', 0x10, 5, 0x18, 5, 0x20, 1, 0x30, 9];
     assert!(with(schema::KEY, &at, &leased).contains("attached to lease 9"));
     let huge = schema::revision_key(i64::MAX, 0, false);

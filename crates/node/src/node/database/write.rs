@@ -5,9 +5,6 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use prost::Message as _;
-
-use super::schema::{self, ConfState, LeaseRecord, MemberJson, RoleRecord, UserRecord};
 use k3sup_rs_store::raft::snapfile::{Standing, standing};
 use k3sup_rs_store::rpc::convert;
 use k3sup_rs_store::rpc::pb::authpb::UserAddOptions;
@@ -15,6 +12,9 @@ use k3sup_rs_store::store::auth::User;
 use k3sup_rs_store::store::bolt::Writer;
 use k3sup_rs_store::store::state::Dump;
 use k3sup_rs_store::store::types::{ClusterId, MemberId, Revision};
+use prost::Message as _;
+
+use super::schema::{self, ConfState, LeaseRecord, MemberJson, RoleRecord, UserRecord};
 
 /// The size of the write buffer.
 const BUFFER_BYTES: usize = 256 * 1024;

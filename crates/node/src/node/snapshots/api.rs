@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_store::raft::api::RaftStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::keeper::{KeepError, Keeper, Outcome, Wish};
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use crate::node::config::S3Config;
-use k3sup_rs_store::raft::api::RaftStatus;
 
 /// A snapshot request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

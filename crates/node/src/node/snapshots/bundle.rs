@@ -12,14 +12,14 @@ use std::str::FromStr as _;
 
 use age::secrecy::SecretString;
 use age::{Decryptor, Encryptor, scrypt, x25519};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
+use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use crate::node::wire::Sent;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 
 /// First bytes of a bundle's content.
 const MAGIC: [u8; 8] = *b"k3supBDL";

@@ -3,10 +3,11 @@
 
 use std::path::Path;
 
-use super::keeper::Keeper;
-use super::s3::{Bucket, S3Error};
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use k3sup_rs_core::error::chain;
+
+use super::keeper::Keeper;
+use super::s3::{Bucket, S3Error};
 
 impl Keeper {
     /// Uploads a snapshot that was just taken. `is_own` means that the bucket is the server's
@@ -31,7 +32,10 @@ impl Keeper {
             }
             Err(error) => {
                 let problem = chain(&error);
-                tracing::error!("cannot upload snapshot {}, so it exists only locally: {problem}", view.name);
+                tracing::error!(
+                    "cannot upload snapshot {}, so it exists only locally: {problem}",
+                    view.name
+                );
                 if is_own {
                     self.count_failure();
                     self.owed.lock().insert(view.name.clone());

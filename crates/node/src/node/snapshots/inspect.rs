@@ -8,16 +8,16 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use bytes::Bytes;
+use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::fs::parent;
+use k3sup_rs_store::raft::snapfile;
+use k3sup_rs_store::store::snapshot::{SnapshotHeader, SnapshotReader, peek};
 use rustix::fs::OFlags;
 use zip::ZipArchive;
 
 use super::super::database::{self, HashCheck};
 use super::super::records::{SETTINGS, Settings, unix_now};
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView};
-use k3sup_rs_core::error::chain;
-use k3sup_rs_store::raft::snapfile;
-use k3sup_rs_core::fs::parent;
-use k3sup_rs_store::store::snapshot::{SnapshotHeader, SnapshotReader, peek};
 
 /// The first bytes of a zip archive.
 const ZIP_MAGIC: [u8; 4] = *b"PK\x03\x04";

@@ -9,6 +9,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use k3sup_rs_cluster::snapshots::{
+    SnapshotName, SnapshotStanding, SnapshotView, check_base, check_file_name, expired,
+};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
+use k3sup_rs_store::raft::api::RaftStatus;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::ClusterId;
 use parking_lot::Mutex as Lock;
 use tokio::sync::Mutex;
 
@@ -16,15 +24,9 @@ use super::inspect::glance;
 use super::noted;
 use super::s3::{Bucket, S3Error};
 use super::take::Job;
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotStanding, SnapshotView, check_base, check_file_name, expired};
-use k3sup_rs_core::error::chain;
 use crate::node::config::{S3Config, SnapshotConfig};
 use crate::node::identity::DataDir;
 use crate::node::records::unix_now;
-use k3sup_rs_store::raft::api::RaftStatus;
-use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::ClusterId;
 
 /// An error from taking or deleting a snapshot.
 #[derive(Debug, thiserror::Error)]

@@ -3,11 +3,12 @@
 
 use std::path::Path;
 
-use super::super::database::{self, HashCheck};
-use super::inspect::content;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_store::raft::reset;
 use k3sup_rs_store::raft::reset::{Loaded, Source};
+
+use super::super::database::{self, HashCheck};
+use super::inspect::content;
 
 /// Reads and fully verifies the state in the snapshot `path`. `check` applies only to etcd files;
 /// k3sup-rs snapshots have internal checksums. Blocks on disk I/O.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
+use k3sup_rs_store::raft::api::Consensus;
 
 use super::keeper::{KeepError, Keeper};
-use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use crate::node::records::unix_now;
-use k3sup_rs_store::raft::api::Consensus;
 
 /// The maximum jitter between servers with the same schedule, in milliseconds, as in K3s.
 const JITTER_MS: u64 = 5000;

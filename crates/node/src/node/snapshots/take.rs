@@ -5,16 +5,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_core::fs::{create_private_dir, sync_dir, write_atomic};
+use k3sup_rs_store::raft::snapfile;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::ClusterId;
 use zip::write::SimpleFileOptions;
 
 use super::inspect::inspect;
 use super::keeper::KeepError;
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use crate::node::records::unix_now;
-use k3sup_rs_store::raft::snapfile;
-use k3sup_rs_core::fs::{create_private_dir, sync_dir, write_atomic};
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::ClusterId;
 
 /// The disk space to leave free after a snapshot, because the server's Raft log is often on the
 /// same disk.

@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k3sup_rs_cluster::snapshots::SnapshotFormat;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::api::RaftStatus;
+use k3sup_rs_store::raft::snapfile;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command, Put};
 use sha2::{Digest as _, Sha256};
 
 use super::inspect::{glance, inspect};
 use super::keeper::{Keeper, Wish};
-use k3sup_rs_cluster::snapshots::SnapshotFormat;
 use crate::node::config::{S3Config, SnapshotConfig};
 use crate::node::identity::DataDir;
 use crate::node::records::{SETTINGS, Settings};
 use crate::node::secrets;
 use crate::node::wire::Sent;
-use k3sup_rs_store::raft::api::RaftStatus;
-use k3sup_rs_store::raft::snapfile;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{Command, Put};
 
 /// Returns a state with `keys` keys and the settings of a cluster whose secret is `secret`.
 fn state(keys: u32, secret: &str) -> Arc<State> {
@@ -144,8 +144,10 @@ fn a_newer_format_is_named() {
 #[test]
 fn a_whole_file_with_records_that_contradict_each_other_is_refused() {
     let (_home, path) = home();
-    let header = k3sup_rs_store::store::snapshot::SnapshotHeader { revision: 5, ..Default::default() };
-    let mut writer = k3sup_rs_store::store::snapshot::SnapshotWriter::create(&path, header).unwrap();
+    let header =
+        k3sup_rs_store::store::snapshot::SnapshotHeader { revision: 5, ..Default::default() };
+    let mut writer =
+        k3sup_rs_store::store::snapshot::SnapshotWriter::create(&path, header).unwrap();
     writer.record(b"\x01\0\0\0zjunk").unwrap();
     writer.finish().unwrap();
     assert!(problem(&path).contains("cannot be read"), "{}", problem(&path));

@@ -8,15 +8,15 @@ use std::time::Instant;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, StatusCode, header};
+use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
+use k3sup_rs_core::pki::tree::{ADMIN_GROUP, NODE_GROUP, NODE_PREFIX, SERVER_GROUP};
+use k3sup_rs_core::secret::Secret;
 use zeroize::Zeroizing;
 
 use super::super::context::Context;
 use super::super::secrets;
 use super::routes::Refusal;
-use k3sup_rs_core::pki::inspect::Facts;
-use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
-use k3sup_rs_core::pki::tree::{ADMIN_GROUP, NODE_GROUP, NODE_PREFIX, SERVER_GROUP};
-use k3sup_rs_core::secret::Secret;
 
 /// The origin of a request.
 #[derive(Clone, Debug)]

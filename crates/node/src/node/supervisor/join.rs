@@ -4,6 +4,8 @@
 //! therefore retried with the same ID and is idempotent.
 
 use http::StatusCode;
+use k3sup_rs_store::raft::api::ConsensusError;
+use k3sup_rs_store::store::types::MemberRecord;
 
 use super::super::context::Context;
 use super::super::join::member_name;
@@ -13,8 +15,6 @@ use super::super::wire::{JoinAnswer, JoinRequest};
 use super::nodes::{check_about, record, unwritten};
 use super::rotation;
 use super::routes::Refusal;
-use k3sup_rs_store::raft::api::ConsensusError;
-use k3sup_rs_store::store::types::MemberRecord;
 
 /// K3s's message for a node name that another member already has.
 const DUPLICATE: &str = "etcd cluster join failed: duplicate node name found, please use a unique \

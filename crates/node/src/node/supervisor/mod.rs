@@ -18,9 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use caller::{Origin, Patience};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use k3sup_rs_core::pki::inspect::Facts;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -30,8 +32,6 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use super::context::{Context, canonical};
-use k3sup_rs_core::pki::inspect::Facts;
-use caller::{Origin, Patience};
 
 /// The timeout for a TLS handshake, and for a request's headers.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,6 +1,11 @@
 //! Handles agent registration and heartbeats, and the removal of members and nodes.
 
 use http::StatusCode;
+use k3sup_rs_core::pki::token::ca_hash;
+use k3sup_rs_core::pki::tree::{NODE_GROUP, NODE_PREFIX};
+use k3sup_rs_core::pki::{Leaf, Purpose};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_store::raft::api::ConsensusError;
 use serde::Deserialize;
 
 use super::super::context::Context;
@@ -11,11 +16,6 @@ use super::super::wire::{
 };
 use super::caller::Caller;
 use super::routes::Refusal;
-use k3sup_rs_core::pki::token::ca_hash;
-use k3sup_rs_core::pki::tree::{NODE_GROUP, NODE_PREFIX};
-use k3sup_rs_core::pki::{Leaf, Purpose};
-use k3sup_rs_store::raft::api::ConsensusError;
-use k3sup_rs_core::secret::Secret;
 
 /// The maximum number of labels, and separately of taints, per node.
 const LABELS_MAX: usize = 256;
@@ -113,7 +113,10 @@ pub(super) async fn register(
         _ => false,
     };
     if !allowed {
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request"));
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "these credentials do not permit this request",
+        ));
     }
     let leaf = Leaf {
         common_name: format!("{NODE_PREFIX}{name}"),
@@ -151,7 +154,10 @@ pub(super) async fn register(
 /// Records an agent's heartbeat and returns the current servers.
 pub(super) fn heartbeat(context: &Context, caller: &Caller) -> Result<Servers, Refusal> {
     let Caller::Node(name) = caller else {
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request"));
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "these credentials do not permit this request",
+        ));
     };
     match context.records.node(name) {
         Some(node) if !node.is_server() => {

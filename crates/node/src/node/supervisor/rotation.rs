@@ -7,6 +7,9 @@
 //! idempotent, so an interrupted rollover can be restarted.
 
 use http::StatusCode;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::pki::tree::Authorities;
 use serde::{Deserialize, Serialize};
 
 use super::super::context::Context;
@@ -15,9 +18,6 @@ use super::super::records::RecordError;
 use super::super::secrets;
 use super::super::wire::{Sent, SentAuthorities};
 use super::routes::Refusal;
-use k3sup_rs_core::error::chain;
-use k3sup_rs_core::pki::Token;
-use k3sup_rs_core::pki::tree::Authorities;
 
 /// A request to rotate the token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -184,7 +184,9 @@ async fn others(context: &Context) -> Result<Vec<(String, Standing)>, Refusal> {
             continue;
         }
         let silent = |why: String| {
-            let message = format!("{name} ({authority}) does not answer: {why}; all servers must be reachable");
+            let message = format!(
+                "{name} ({authority}) does not answer: {why}; all servers must be reachable"
+            );
             Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };
         let asked = context.peers.ask(authority, "GET", "/v1-k3sup/ca", None, b"").await;

@@ -14,7 +14,8 @@ use serde::de::DeserializeOwned;
 
 use super::super::context::Context;
 use super::super::records::unix_now;
-use super::super::snapshots::{self, keeper::KeepError};
+use super::super::snapshots::keeper::KeepError;
+use super::super::snapshots::{self};
 use super::super::view;
 use super::caller::{Caller, Origin, identify};
 use super::{join, nodes, rotation};
@@ -86,7 +87,9 @@ pub(super) fn router(context: Arc<Context>) -> Router {
 async fn limit_time(request: Request, next: Next) -> Response {
     match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
         Ok(response) => response,
-        Err(_) => Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out").into_response(),
+        Err(_) => {
+            Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out").into_response()
+        }
     }
 }
 
@@ -111,7 +114,8 @@ async fn authenticate(
 }
 
 fn allow(allowed: bool) -> Result<(), Refusal> {
-    let refused = || Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request");
+    let refused =
+        || Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request");
     if allowed { Ok(()) } else { Err(refused()) }
 }
 

@@ -3,6 +3,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::pki::authority::fresh_key;
+use k3sup_rs_core::pki::{KeyPairPem, Token, TokenError, Tree, tls};
+use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -15,10 +19,6 @@ use super::super::records::unix_now;
 use super::super::trust::{self, TrustError};
 use super::super::wire::{About, JoinAnswer, JoinRequest, PROTOCOL, RegisterRequest, Sent};
 use super::*;
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::pki::authority::fresh_key;
-use k3sup_rs_core::pki::{KeyPairPem, Token, TokenError, Tree, tls};
-use k3sup_rs_core::secret::Secret;
 
 /// A generous timeout, because the tests run concurrently on small machines.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_store::rpc::disk::Disk;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use k3sup_rs_core::error::ExitCode;
 use crate::node::{fence, reset};
-use k3sup_rs_store::rpc::disk::Disk;
 
 /// Writes a snapshot as `etcdctl snapshot save` receives it.
 async fn snapshot(server: &Server, to: PathBuf) -> String {

@@ -1,15 +1,15 @@
 //! The client bundle of the built-in node, and its CA rotation in three stages.
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::supervisor::rotation::Stage;
 
 use super::Builtin;
 use crate::certificate::{CaRotation, RotateCaRequest};
 use crate::distribution::credentials::Credentials;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_node::node::supervisor::rotation::Stage;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
-use k3sup_rs_core::secret::Secret;
 use crate::up::ClientCredentials;
 use crate::{Context, bundle, cluster_state};
 

@@ -1,13 +1,13 @@
 //! Reads the state of servers that run the built-in node.
 
 use async_trait::async_trait;
-
-use super::Builtin;
-use k3sup_rs_cluster::view::ClusterView;
-use crate::distribution::inspect::{Inspect, node_address};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::{Measure, StoreEndpoint};
+use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::Reach;
+
+use super::Builtin;
+use crate::distribution::inspect::{Inspect, node_address};
 use crate::server::ServerSession;
 
 #[async_trait(?Send)]

@@ -8,8 +8,9 @@ mod templates;
 mod upgrade;
 mod verify;
 
-use super::{Descriptor, Distribution};
 use k3sup_rs_cluster::snapshots::SnapshotFormat;
+
+use super::{Descriptor, Distribution};
 
 /// The built-in node.
 pub(super) struct Builtin;

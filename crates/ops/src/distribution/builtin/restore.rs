@@ -1,23 +1,23 @@
 //! Restores a cluster of built-in nodes, which read the fence file themselves.
 
 use async_trait::async_trait;
-
-use super::Builtin;
+use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, aside};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{Intent, Seen};
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::Place;
+
+use super::Builtin;
+use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use crate::playbook_run::PlaybookOutcome;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
 use crate::restore::execution::{Execution, RESET_MS};
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_runner::Place;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::Vars;
 
 #[async_trait(?Send)]
 impl RestoreChecks for Builtin {

@@ -1,10 +1,11 @@
 //! Snapshots of the built-in node.
 
-use super::Builtin;
-use k3sup_rs_cluster::snapshots::schedule::Schedule;
-use crate::distribution::snapshots::Snapshots;
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use k3sup_rs_runner::Place;
+
+use super::Builtin;
+use crate::distribution::snapshots::Snapshots;
 
 /// The time that saving a snapshot may take, in milliseconds.
 const SAVE_TIMEOUT_MS: u64 = 900_000;

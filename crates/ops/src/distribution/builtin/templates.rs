@@ -1,12 +1,13 @@
 //! The templates of the built-in node.
 
-use super::Builtin;
-use k3sup_rs_cluster::layout::Role;
-use crate::distribution::templates::Templates;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ansible::inventory::Host;
-use crate::render::HostFile;
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::error::Failure;
+
+use super::Builtin;
+use crate::distribution::templates::Templates;
+use crate::render::HostFile;
 
 impl Templates for Builtin {
     fn template(&self, file: HostFile, role: Option<Role>) -> String {

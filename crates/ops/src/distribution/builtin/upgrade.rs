@@ -1,14 +1,14 @@
 //! Upgrades of the built-in node, which is a build of this program.
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::rolling::skew::{Store, Version};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::reach::Reach;
 
 use super::Builtin;
 use crate::Context;
-use k3sup_rs_cluster::rolling::skew::{Store, Version};
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_runner::reach::Reach;
 use crate::upgrade::FollowUp;
 
 #[async_trait(?Send)]

@@ -1,18 +1,18 @@
 //! The kubeconfig of K3s, and its rotation of CAs and tokens, which restarts all nodes.
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::k3s::token::check_new;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::RunSummary;
 use serde_json::json;
 
 use super::K3s;
 use crate::certificate::{CaRotation, RotateCaRequest};
-use k3sup_rs_cluster::k3s::token::check_new;
 use crate::distribution::credentials::Credentials;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::pki::Token;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
-use k3sup_rs_runner::RunSummary;
-use k3sup_rs_core::secret::Secret;
 use crate::up::ClientCredentials;
 use crate::{Context, cluster_state, kubeconfig, token};
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-
-use super::K3s;
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
-use k3sup_rs_cluster::view::ClusterView;
-use crate::distribution::inspect::{Inspect, node_address};
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::protocol::{Measure, Measured, StoreEndpoint};
+use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::Reach;
+
+use super::K3s;
+use crate::distribution::inspect::{Inspect, node_address};
 use crate::server::ServerSession;
 
 /// How long a K3s server may take to report its snapshots, which includes listing S3.

@@ -8,8 +8,9 @@ mod templates;
 mod upgrade;
 mod verify;
 
-use super::{Descriptor, Distribution};
 use k3sup_rs_cluster::snapshots::SnapshotFormat;
+
+use super::{Descriptor, Distribution};
 
 /// K3s.
 pub(super) struct K3s;

@@ -1,11 +1,12 @@
 //! Snapshots of K3s.
 
-use super::K3s;
+use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::endpoint::host_and_port;
 use k3sup_rs_cluster::snapshots::schedule::k3s_takes;
-use crate::distribution::snapshots::Snapshots;
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_runner::Place;
+
+use super::K3s;
+use crate::distribution::snapshots::Snapshots;
 
 impl Snapshots for K3s {
     fn check_schedule(&self, schedule: &str) -> Result<(), String> {

@@ -1,15 +1,15 @@
 //! The templates of K3s.
 
+use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
 
 use super::K3s;
-use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::layout::Role;
 use crate::distribution::templates::Templates;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Host;
 use crate::render::HostFile;
-use k3sup_rs_ansible::template::{Engine, Var};
 
 impl Templates for K3s {
     fn template(&self, file: HostFile, role: Option<Role>) -> String {

@@ -3,21 +3,21 @@
 use std::path::Path;
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_cluster::rolling::skew;
+use k3sup_rs_cluster::rolling::skew::{Store, Version};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_k3s::{Named, k3s_named, k3s_newest};
+use k3sup_rs_runner::k3s_versions;
+use k3sup_rs_runner::reach::Reach;
 use serde_json::Value as Json;
 
 use super::K3s;
 use crate::Context;
-use k3sup_rs_cluster::rolling::skew;
-use k3sup_rs_cluster::rolling::skew::{Store, Version};
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::Inventory;
 use crate::membership::refused;
 use crate::preflight::{WarningSink, read_only_job};
-use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_k3s::{Named, k3s_named, k3s_newest};
-use k3sup_rs_runner::k3s_versions;
-use k3sup_rs_ansible::template::{Engine, Var};
 use crate::upgrade::FollowUp;
 
 /// K3s's channels beside those of its minors, which are called like `v1.36`.

@@ -177,7 +177,8 @@ impl Dialer {
     }
 
     async fn connect(&self) -> io::Result<Stream> {
-        let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the member has no peer address");
+        let mut last =
+            io::Error::new(io::ErrorKind::AddrNotAvailable, "the member has no peer address");
         for address in &self.addresses {
             match timeout(CONNECT_TIMEOUT, self.connect_to(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
@@ -200,7 +201,10 @@ impl Dialer {
         let mut frames = FramedRead::new(&mut stream, wire::codec());
         let bytes = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         if !frames.read_buffer().is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer sent unexpected data after the handshake"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the peer sent unexpected data after the handshake",
+            ));
         }
         self.greeted(&wire::parse(bytes)?, &stream)?;
         Ok(stream)
@@ -228,7 +232,10 @@ impl Dialer {
                 }
                 Err(denied(refusal))
             }
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected handshake response from the peer")),
+            _ => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "unexpected handshake response from the peer",
+            )),
         }
     }
 }
@@ -256,7 +263,10 @@ pub async fn who_is_there(address: &str, tls: Option<&PeerTls>) -> io::Result<Ab
         let frame = wire::parse(bytes)?;
         match frame.kind {
             Kind::Reply => Ok(wire::body_of(&frame.body)?),
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected response to the cluster info request")),
+            _ => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "unexpected response to the cluster info request",
+            )),
         }
     };
     timeout(CONNECT_TIMEOUT, asked).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
@@ -314,9 +324,9 @@ impl Dialer {
             traffic.send_failed(self.target);
             let _ = reply.send(Err(CallError::Lost));
         }
-        result
-            .err()
-            .unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed"))
+        result.err().unwrap_or_else(|| {
+            io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")
+        })
     }
 }
 

@@ -6,8 +6,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::Stream;
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt};
-use futures::{Stream, future::BoxFuture};
 use openraft::StorageError;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -15,7 +16,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::super::snapshot::SnapshotFile;
@@ -243,7 +245,10 @@ fn stream_result(
     last: Option<LogId>,
 ) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
     if response.is_conflict() && previous.is_none() {
-        return Err(NetworkError::from_string("the peer reported a conflict before the first log entry").into());
+        return Err(NetworkError::from_string(
+            "the peer reported a conflict before the first log entry",
+        )
+        .into());
     }
     Ok(response.into_stream_result(previous, last))
 }

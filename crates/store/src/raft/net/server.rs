@@ -150,7 +150,10 @@ async fn greet(
         return Ok(None);
     }
     if frame.kind != Kind::Hello {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not start with a handshake"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the peer did not start with a handshake",
+        ));
     }
     let hello: Hello = wire::body_of(&frame.body)?;
     let admitted = context.admit(&hello, certificates.as_deref());
@@ -247,7 +250,10 @@ async fn take_requests(
 fn took(shared: &Shared, from: MemberId, frame: &Frame) -> io::Result<()> {
     shared.links.context.traffic.received(from, frame.length());
     if shared.links.context.is_removed(from) {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer was removed from the cluster"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the peer was removed from the cluster",
+        ));
     }
     Ok(())
 }
@@ -314,7 +320,8 @@ async fn take_piece(
     receiving: &mut Option<(SnapshotHead, Receiving, Passage)>,
     frame: Frame,
 ) -> io::Result<Bytes> {
-    let misplaced = || io::Error::new(io::ErrorKind::InvalidData, "no snapshot transfer is in progress");
+    let misplaced =
+        || io::Error::new(io::ErrorKind::InvalidData, "no snapshot transfer is in progress");
     match frame.kind {
         Kind::Ping => {}
         Kind::SnapshotBegin => {

@@ -60,7 +60,11 @@ async fn followers_forward_writes_and_read_their_own() {
     for id in 1..=3 {
         let key = format!("from{id}");
         cluster.put(id, &key, "x").await.unwrap();
-        assert_eq!(cluster.peek(id, &key).as_deref(), Some("x"), "the write is applied on the member that received it");
+        assert_eq!(
+            cluster.peek(id, &key).as_deref(),
+            Some("x"),
+            "the write is applied on the member that received it"
+        );
         for reader in 1..=3 {
             assert_eq!(cluster.read(reader, &key).await.as_deref(), Some("x"));
         }

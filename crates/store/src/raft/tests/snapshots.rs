@@ -69,7 +69,8 @@ async fn a_new_member_and_one_that_was_away_get_the_snapshot() {
     let leader = cluster.leader().await;
     fill(&cluster, leader, 200, 500).await;
     eventually("send failures to be reported", || cluster.told(leader, "send failed", 3) > 0).await;
-    eventually("the disconnect to be reported", || cluster.told(leader, "disconnected", 3) > 0).await;
+    eventually("the disconnect to be reported", || cluster.told(leader, "disconnected", 3) > 0)
+        .await;
     let connected = cluster.told(leader, "connected", 3);
     cluster.start(3).await;
     assert_eq!(cluster.read(3, "k499").await.as_deref(), Some("v499"));

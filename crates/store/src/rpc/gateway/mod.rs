@@ -11,6 +11,11 @@ mod stream;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use pb::auth_server::Auth;
+use pb::cluster_server::Cluster;
+use pb::kv_server::Kv;
+use pb::lease_server::Lease;
+use pb::maintenance_server::Maintenance;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -32,11 +37,6 @@ use super::pb::etcdserverpb as pb;
 use super::pb::v3electionpb::election_server::Election;
 use super::pb::v3lockpb::lock_server::Lock;
 use super::watch::WatchService;
-use pb::auth_server::Auth;
-use pb::cluster_server::Cluster;
-use pb::kv_server::Kv;
-use pb::lease_server::Lease;
-use pb::maintenance_server::Maintenance;
 
 /// Routes JSON requests to the services by path.
 #[derive(Clone)]

@@ -91,7 +91,8 @@ fn accept(request: &Request<Incoming>) -> Result<HeaderValue, &'static str> {
     let key = key.ok_or("websocket: 'Sec-WebSocket-Key' header is missing or blank")?;
     let digest = Sha1::new().chain_update(key.as_bytes()).chain_update(KEY_SUFFIX).finalize();
     let text = BASE64_STANDARD.encode(digest);
-    HeaderValue::try_from(text).map_err(|_| "websocket: cannot compute the accept value for the key")
+    HeaderValue::try_from(text)
+        .map_err(|_| "websocket: cannot compute the accept value for the key")
 }
 
 fn protocol(headers: &HeaderMap) -> Option<&str> {

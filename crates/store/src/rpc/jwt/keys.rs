@@ -44,7 +44,8 @@ pub(super) fn load(
         takes: method.takes(),
     };
     if let Method::Hs(hash) = method {
-        let (_, secret) = private.ok_or(JwtError::Missing("set priv-key=FILE to the file that contains the secret"))?;
+        let (_, secret) = private
+            .ok_or(JwtError::Missing("set priv-key=FILE to the file that contains the secret"))?;
         return Ok(hmac_keys(hash, secret));
     }
     let signer = match private {
@@ -71,7 +72,9 @@ pub(super) fn load(
             (None, point)
         }
         (None, None) => {
-            return Err(JwtError::Missing("set priv-key=FILE, or pub-key=FILE to only verify tokens"));
+            return Err(JwtError::Missing(
+                "set priv-key=FILE, or pub-key=FILE to only verify tokens",
+            ));
         }
     };
     let verify = verifier(method, &point).ok_or(JwtError::Missing("there is no public key"))?;

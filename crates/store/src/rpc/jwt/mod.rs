@@ -122,14 +122,18 @@ impl Jwt {
     }
 
     fn read(&self, token: &str, now: SystemTime) -> Result<Caller, &'static str> {
-        let (signed, signature) = token.rsplit_once('.').ok_or("the token does not have three parts")?;
+        let (signed, signature) =
+            token.rsplit_once('.').ok_or("the token does not have three parts")?;
         let (head, claims) = signed.split_once('.').ok_or("the token does not have three parts")?;
         let head = object(head).ok_or("the header is not a JSON object")?;
         if head.get("alg").and_then(Value::as_str) != Some(self.method.name()) {
             return Err("invalid signing method");
         }
         let signature = BASE64_URL_SAFE_NO_PAD.decode(signature);
-        if !(self.keys.verify)(signed.as_bytes(), &signature.map_err(|_| "the signature is not valid base64")?) {
+        if !(self.keys.verify)(
+            signed.as_bytes(),
+            &signature.map_err(|_| "the signature is not valid base64")?,
+        ) {
             return Err("signature is invalid");
         }
         let claims = object(claims).ok_or("the claims are not a JSON object")?;

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use pb::auth_client::AuthClient;
 use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
@@ -10,7 +11,6 @@ use super::gateway::call;
 use super::{Fixture, assert_refused, bytes, pb, put};
 use crate::rpc::client::{Client, User, connect_with};
 use crate::rpc::pb::authpb;
-use pb::auth_client::AuthClient;
 
 async fn auth(fixture: &Fixture) -> AuthClient<Channel> {
     AuthClient::new(fixture.channel().await)

@@ -1,16 +1,16 @@
 //! Tests of the KV service.
 
+use k3sup_rs_core::limits::REQUEST_BYTES_MAX;
+use pb::request_op::Request as Op;
+use pb::response_op::Response as Answer;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 
 use super::{Fixture, assert_refused, bytes, pb, put};
-use k3sup_rs_core::limits::REQUEST_BYTES_MAX;
 use crate::raft::api::{Consensus, ConsensusError};
 use crate::rpc::member::Settings;
 use crate::store::types::AlarmKind;
-use pb::request_op::Request as Op;
-use pb::response_op::Response as Answer;
 
 fn get(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: bytes(key), ..Default::default() }

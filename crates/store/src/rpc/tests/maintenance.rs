@@ -1,15 +1,15 @@
 //! Tests of the Maintenance and Health services.
 
 use futures::TryStreamExt;
+use health::health_client::HealthClient;
+use pb::alarm_request::AlarmAction;
+use pb::downgrade_request::DowngradeAction as Action;
 use sha2::{Digest, Sha256};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use super::{Fixture, assert_refused, pb};
 use crate::rpc::pb::grpc::health::v1 as health;
-use health::health_client::HealthClient;
-use pb::alarm_request::AlarmAction;
-use pb::downgrade_request::DowngradeAction as Action;
 
 fn alarm(action: AlarmAction, kind: pb::AlarmType) -> pb::AlarmRequest {
     pb::AlarmRequest { action: action.into(), member_id: 1, alarm: kind.into() }

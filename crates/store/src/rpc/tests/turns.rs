@@ -1,12 +1,13 @@
 //! Tests of locks and elections.
 
+use election::election_client::ElectionClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{Fixture, assert_refused, bytes, pb};
 use crate::rpc::pb::v3electionpb as election;
-use crate::rpc::pb::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
-use election::election_client::ElectionClient;
+use crate::rpc::pb::v3lockpb::lock_client::LockClient;
+use crate::rpc::pb::v3lockpb::{LockRequest, UnlockRequest};
 
 async fn lease(fixture: &Fixture, id: i64) {
     let grant = pb::LeaseGrantRequest { id, ttl: 100 };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -10,7 +11,6 @@ use tonic::{Code, Request, Streaming};
 use super::{Fixture, assert_refused, bytes, pb, put};
 use crate::rpc::member::Settings;
 use crate::rpc::pb::mvccpb::event::EventType;
-use pb::watch_request::RequestUnion;
 
 /// The client side of a watch stream.
 struct Watch {

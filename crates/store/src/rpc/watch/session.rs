@@ -8,6 +8,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use pb::watch_create_request::FilterType;
+use pb::watch_request::RequestUnion;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
 use tonic::{Code, Request, Status};
 
@@ -19,8 +21,6 @@ use crate::rpc::metrics::Rpc;
 use crate::rpc::pb::etcdserverpb as pb;
 use crate::store::types::{KeyRange, Revision};
 use crate::store::watch::{Delivery, WatchError, WatchId, WatchRequest, WatchStream};
-use pb::watch_create_request::FilterType;
-use pb::watch_request::RequestUnion;
 
 /// The watch ID that means no watcher, or all watchers of a stream.
 const NO_WATCHER: WatchId = -1;

@@ -84,7 +84,9 @@ impl<'f> Database<'f> {
         let mut buckets = Vec::new();
         self.walk(self.root, 0, &mut None, &mut |flags, name, value| {
             if flags & BUCKET == 0 || buckets.len() >= BUCKETS_MAX {
-                return Err(BoltError::damaged("the root contains an entry that is not a bucket, or too many buckets"));
+                return Err(BoltError::damaged(
+                    "the root contains an entry that is not a bucket, or too many buckets",
+                ));
             }
             let place = match u64_at(value, 0)? {
                 0 => Place::Inside(value.get(BUCKET_BYTES..).unwrap_or_default().to_vec()),
@@ -152,7 +154,8 @@ impl<'f> Database<'f> {
         }
         // The total number of pages read cannot exceed the number in the file.
         let left = self.pages_left.checked_sub(pages);
-        self.pages_left = left.ok_or_else(|| BoltError::damaged("the page tree contains a cycle"))?;
+        self.pages_left =
+            left.ok_or_else(|| BoltError::damaged("the page tree contains a cycle"))?;
         let mut page = vec![0; usize::try_from(bytes).unwrap_or(0)];
         self.file.read_exact_at(&mut page, at)?;
         Ok(page)

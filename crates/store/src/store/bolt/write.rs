@@ -91,7 +91,9 @@ impl Level {
 }
 
 fn number(size: usize) -> io::Result<u32> {
-    u32::try_from(size).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the data is too large for a database page"))
+    u32::try_from(size).map_err(|_| {
+        io::Error::new(io::ErrorKind::InvalidInput, "the data is too large for a database page")
+    })
 }
 
 /// The sequential page output and the next page ID.

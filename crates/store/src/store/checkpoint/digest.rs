@@ -1,9 +1,9 @@
 //! Entry checksums and the directory record that summarizes the checkpoint. Performs no I/O.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use k3sup_rs_core::digest::Sha256;
 
 use super::Mark;
-use k3sup_rs_core::digest::Sha256;
 
 /// The size of a checksum in bytes.
 const CHECKSUM_BYTES: usize = 16;

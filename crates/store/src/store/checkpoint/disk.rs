@@ -7,11 +7,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::fs::{parent, remove_dir_all, sync_dir};
 use rustix::fs::{CWD, RenameFlags};
 use time::OffsetDateTime;
 use time::macros::format_description;
-
-use k3sup_rs_core::fs::{parent, remove_dir_all, sync_dir};
 
 /// Makes all files of a directory durable.
 #[derive(Default)]

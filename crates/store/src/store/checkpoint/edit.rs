@@ -266,7 +266,10 @@ mod tests {
             for (key, value) in done.entries {
                 match value {
                     Some(value) => drop(self.index.insert(key, value)),
-                    None => assert!(self.index.remove(&key).is_some(), "removed an entry that does not exist"),
+                    None => assert!(
+                        self.index.remove(&key).is_some(),
+                        "removed an entry that does not exist"
+                    ),
                 }
             }
             self.directory = done.directory;

@@ -6,11 +6,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use k3sup_rs_core::fs::{create_private_dir, remove_dir_all};
 use time::OffsetDateTime;
 
 use super::disk::{self, Syncer};
 use super::{Backend, Batch, CheckpointError, Loaded, Mark, Size};
-use k3sup_rs_core::fs::{create_private_dir, remove_dir_all};
 
 /// Opens a backend in a directory that exists.
 pub(super) type Opener = fn(&Path) -> Result<Box<dyn Backend>, CheckpointError>;

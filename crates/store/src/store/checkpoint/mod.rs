@@ -27,7 +27,6 @@ mod thread;
 mod tree;
 
 use bytes::Bytes;
-
 pub use thread::{Batches, Checkpointer, Done};
 
 /// The log position that a checkpoint covers.

@@ -77,9 +77,10 @@ impl Tree {
 }
 
 fn read_directory(sealed: &[u8]) -> Result<Directory, CheckpointError> {
-    let (_, value) =
-        unseal(DIRECTORY, sealed).ok_or_else(|| damaged("the directory record's checksum is wrong"))?;
-    Directory::decode(value).ok_or_else(|| damaged("the directory record has an unsupported format"))
+    let (_, value) = unseal(DIRECTORY, sealed)
+        .ok_or_else(|| damaged("the directory record's checksum is wrong"))?;
+    Directory::decode(value)
+        .ok_or_else(|| damaged("the directory record has an unsupported format"))
 }
 
 /// A loaded index entry: a standalone record, or a block with its records.

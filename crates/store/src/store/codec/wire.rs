@@ -32,7 +32,10 @@ impl Writer {
     /// Writes an integer as LEB128: seven bits per byte, least significant first.
     pub(in crate::store) fn unsigned(&mut self, mut value: u64) {
         while value >= 0x80 {
-            #[expect(clippy::cast_possible_truncation, reason = "only the low seven bits are needed")]
+            #[expect(
+                clippy::cast_possible_truncation,
+                reason = "only the low seven bits are needed"
+            )]
             self.0.put_u8(value as u8 | 0x80);
             value >>= 7;
         }

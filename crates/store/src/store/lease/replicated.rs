@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
+use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 
 use super::super::types::{LeaseId, StoreError};
-use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 
 /// One lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -22,18 +22,17 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 pub(crate) use self::compact::Forgotten;
+use self::compact::Trim;
 pub(crate) use self::hash::Gathered;
 pub use self::hash::KeyHash;
 pub(crate) use self::history::History;
+use self::journal::Journal;
 pub(crate) use self::range::Scan;
 pub(crate) use self::restore::{Inconsistent, Restore};
 pub(crate) use self::txn::{check_put, is_read_only, puts_anything, read, run};
 pub use self::validate::validate;
 pub use self::version::{Key, Numbers, Version};
 pub(crate) use self::write::Writer;
-
-use self::compact::Trim;
-use self::journal::Journal;
 use super::types::{KeyRange, Revision};
 
 /// The measured overhead of a version in bytes, in addition to its key and value: its share of the

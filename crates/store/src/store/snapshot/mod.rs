@@ -16,7 +16,6 @@ mod tests;
 mod write;
 
 use bytes::Bytes;
-
 pub use error::SnapshotError;
 pub use read::{SnapshotReader, peek, verify, verify_file};
 pub use write::{SnapshotEncoder, SnapshotWriter};

@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use k3sup_rs_core::digest::Sha256;
 
 use super::format::{
     ALIGN, FOOTER_BYTES, FORMAT, Footer, HASH_BYTES, HEADER_BYTES_MAX, MAGIC, PREFIX_BYTES,
     RATIO_MAX, decode_header,
 };
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
-use k3sup_rs_core::digest::Sha256;
 
 /// Limits the decompressor's window to 2^23 bytes. The writer uses a smaller one.
 const WINDOW_LOG_MAX: u32 = 23;
@@ -253,10 +253,16 @@ fn read_frame(file: &File, path: &Path) -> Result<(SnapshotInfo, u64, Footer), S
     let footer =
         Footer::decode(&footer).ok_or_else(|| SnapshotError::damaged(path, "it is cut off"))?;
     if footer.stream_bytes > file_bytes - TRAILER_BYTES - stream_start {
-        return Err(SnapshotError::damaged(path, "its declared stream length exceeds the file size"));
+        return Err(SnapshotError::damaged(
+            path,
+            "its declared stream length exceeds the file size",
+        ));
     }
     if footer.record_bytes.div_ceil(RATIO_MAX) > file_bytes {
-        return Err(SnapshotError::damaged(path, "its declared data size exceeds the maximum compression ratio"));
+        return Err(SnapshotError::damaged(
+            path,
+            "its declared data size exceeds the maximum compression ratio",
+        ));
     }
     let Footer { records, record_bytes, .. } = footer;
     let info = SnapshotInfo { header, records, record_bytes, file_bytes, sha256 };

@@ -4,13 +4,13 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 use rustix::fs::{CWD, RenameFlags};
 
 use super::format::{Footer, MEMBERSHIP_BYTES_MAX, encode_header, padding};
 use super::read::verify_file;
 use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
-use k3sup_rs_core::digest::Sha256;
-use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 
 /// Favours speed over size, because the log is purged only after the snapshot is written.
 const COMPRESSION_LEVEL: i32 = 1;
@@ -147,7 +147,10 @@ impl SnapshotWriter {
             .map_err(|error| SnapshotError::io("write", &self.part)(error.into_error()))?;
         file.sync_all().map_err(SnapshotError::io("sync", &self.part))?;
         if verify_file(&file, &self.part)? != info {
-            return Err(SnapshotError::damaged(&self.part, "the data read back differs from the data written"));
+            return Err(SnapshotError::damaged(
+                &self.part,
+                "the data read back differs from the data written",
+            ));
         }
         rename_new(&self.part, &self.path)?;
         sync_dir(parent(&self.path))

@@ -231,7 +231,10 @@ impl Contents {
         }))
     }
 
-    #[expect(clippy::option_option, reason = "having no expected value differs from expecting no value")]
+    #[expect(
+        clippy::option_option,
+        reason = "having no expected value differs from expecting no value"
+    )]
     fn system_put(
         &mut self,
         key: String,

@@ -6,9 +6,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, FlockOperation};
-
 use k3sup_rs_core::fs::{create_private_dir, create_private_file};
+use rustix::fs::{FallocateFlags, FlockOperation};
 
 /// The maximum number of slices in one `pwritev` (Linux's `IOV_MAX`).
 const SLICES_MAX: usize = 1024;

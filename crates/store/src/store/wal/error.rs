@@ -59,7 +59,9 @@ pub enum WalError {
         got: u64,
     },
     /// The requested range is not in the log.
-    #[error("write-ahead log: entries {from}..{to} were requested, but the log holds {first}..{next}")]
+    #[error(
+        "write-ahead log: entries {from}..{to} were requested, but the log holds {first}..{next}"
+    )]
     OutOfRange {
         /// The start of the requested range.
         from: u64,

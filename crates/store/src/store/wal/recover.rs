@@ -113,7 +113,12 @@ fn read_segment(disk: &dyn Disk, number: u64) -> Result<Segment, WalError> {
         HeaderFault::Invalid(reason) => damaged(disk, Some(number), 0, reason),
     })?;
     if header.number != number {
-        return Err(damaged(disk, Some(number), 0, "the file name does not match the segment number"));
+        return Err(damaged(
+            disk,
+            Some(number),
+            0,
+            "the file name does not match the segment number",
+        ));
     }
     if header.bytes != size {
         let reason = format!("the file has {size} bytes, but should have {}", header.bytes);

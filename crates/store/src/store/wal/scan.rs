@@ -104,9 +104,9 @@ pub(super) fn scan(header: SegmentHeader, segment: &[u8]) -> Scan {
         end = next;
     };
     let tail = match tail {
-        Tail::Torn { .. } if proves_durable(segment, place, end) => {
-            Tail::Damaged("a record is missing although later records show that it was durable".to_owned())
-        }
+        Tail::Torn { .. } if proves_durable(segment, place, end) => Tail::Damaged(
+            "a record is missing although later records show that it was durable".to_owned(),
+        ),
         other => other,
     };
     Scan { records, end, tail }

@@ -9,7 +9,6 @@ use hardware::{hardware, mac_of};
 use ipnet::IpNet;
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error};
-
 use place::{Place, moved, no, number, shown};
 
 use super::{Args, Filter, Test, add_filter, invalid, items_of, text_of, undefined};
@@ -33,7 +32,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let amount =
             i128::from(args.whole("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
         let place = needed(value)?;
-        moved(place.net.addr(), amount).map(shown).ok_or_else(|| invalid("the result is not a valid address"))
+        moved(place.net.addr(), amount)
+            .map(shown)
+            .ok_or_else(|| invalid("the result is not a valid address"))
     });
     add(env, "ipsubnet", ipsubnet);
     add(env, "nthhost", |value, args| {
@@ -164,7 +165,8 @@ fn inside(value: &Value, args: &mut Args) -> Result<bool, Error> {
 }
 
 fn needed(value: &Value) -> Result<Place, Error> {
-    let wrong = || invalid(format!("`{}` is not an IP address", text_of(value).unwrap_or_default()));
+    let wrong =
+        || invalid(format!("`{}` is not an IP address", text_of(value).unwrap_or_default()));
     Place::of(value, None).ok_or_else(wrong)
 }
 

@@ -156,11 +156,7 @@ impl Place {
         let small = self.host_bits() < 2;
         let when = |holds: bool, value: Value| if holds { value } else { none() };
         let of_a_network = || {
-            if self.has_prefix {
-                Ok(())
-            } else {
-                Err(invalid("the address has no network prefix"))
-            }
+            if self.has_prefix { Ok(()) } else { Err(invalid("the address has no network prefix")) }
         };
         let usable = |number: u128| {
             let (first, last) = self.usable();

@@ -11,6 +11,8 @@ use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt as _;
+use k3sup_rs_core::pki::tls;
+use k3sup_rs_core::pki::tls::Roots;
 use md5::{Digest as _, Md5};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
@@ -20,8 +22,6 @@ use object_store::{ClientConfigKey, ClientOptions};
 
 use super::S3Error;
 use crate::node::config::S3Config;
-use k3sup_rs_core::pki::tls;
-use k3sup_rs_core::pki::tls::Roots;
 
 /// The timeout for connecting to S3.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

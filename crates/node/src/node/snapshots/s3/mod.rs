@@ -14,17 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use error::S3Error;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{
     BackoffConfig, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig,
 };
 
-pub use error::S3Error;
-
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use crate::node::config::S3Config;
 
 /// The name of the metadata folder next to the snapshots, as in K3s.

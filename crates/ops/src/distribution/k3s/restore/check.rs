@@ -1,17 +1,18 @@
 //! What must hold on each K3s server before any of them is stopped. Everything is taken from the installed settings.
 
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::protocol::{Observed, Read};
 use k3sup_rs_cluster::restore::Seen;
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_core::yaml;
+use k3sup_rs_distribution::settings::said;
+
 use crate::restore::check::refused;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_distribution::settings::said;
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_core::yaml;
 
 impl RestoreServer {
     /// Returns whether the server runs an etcd member.

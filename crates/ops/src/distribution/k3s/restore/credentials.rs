@@ -5,13 +5,13 @@
 //! token, CA or key rotation that is true for an earlier snapshot, so the files are replaced together with the store.
 
 use bytes::Bytes;
-
 use k3sup_rs_cluster::k3s::installed::{Installed, without_flags};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
-use crate::restore::server::{RestoreServer, put};
 use k3sup_rs_core::secret::Secret;
+
+use crate::restore::server::{RestoreServer, put};
 
 /// The entries of the `server` directory that belong to the store's contents.
 const ENTRIES: [&str; 5] = ["tls", "cred", "token", "node-token", "agent-token"];

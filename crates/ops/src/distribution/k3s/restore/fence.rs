@@ -2,11 +2,11 @@
 //! systemd unit, including one that K3s's installer wrote.
 
 use bytes::Bytes;
+use k3sup_rs_cluster::fence::{FENCE, Fence, Stage};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
+use k3sup_rs_core::error::Failure;
 
 use super::shell::COMMAND_MS;
-use k3sup_rs_cluster::fence::{FENCE, Fence, Stage};
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
 use crate::restore::server::RestoreServer;
 
 impl RestoreServer {

@@ -1,15 +1,15 @@
 //! Starts the nodes of a restored K3s cluster, whose credentials may differ from those they know.
 
-use serde_json::json;
-
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::Operation;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::settings::said;
+use serde_json::json;
+
 use crate::playbook_run::PlaybookOutcome;
 use crate::restore::execution::Execution;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_distribution::settings::said;
-use k3sup_rs_ansible::template::Engine;
 
 impl Execution<'_> {
     /// Brings up all nodes, and restarts the agents or gives them the new token.

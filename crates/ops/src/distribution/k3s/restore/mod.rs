@@ -10,25 +10,25 @@ mod shell;
 mod versions;
 
 use async_trait::async_trait;
-
-use super::K3s;
+use credentials::backup_directory;
+use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::fence::{Fence, Operation, aside};
+use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{Intent, Seen, cluster_of_k3s};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
-use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::Place;
+use versions::version_variables;
+
+use super::K3s;
+use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use crate::playbook_run::PlaybookOutcome;
-use k3sup_rs_cluster::protocol::{Change, Read};
 use crate::restore::execution::Execution;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_runner::Place;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ansible::template::{Engine, Vars};
-use credentials::backup_directory;
-use versions::version_variables;
 
 #[async_trait(?Send)]
 impl RestoreChecks for K3s {

@@ -1,8 +1,9 @@
 //! Node records that a restored K3s cluster must not keep.
 
-use super::shell::COMMAND_MS;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_cluster::protocol::CommandSpec;
+use k3sup_rs_core::error::Failure;
+
+use super::shell::COMMAND_MS;
 use crate::restore::server::RestoreServer;
 
 impl RestoreServer {

@@ -3,20 +3,20 @@
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use k3sup_rs_cluster::fence::{K3S_MARK, K3sMark, Operation, aside};
+use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Observed, Output, Read};
+use k3sup_rs_cluster::restore::Seen;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_k3s::Named;
+use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
 
 use super::shell::COMMAND_MS;
 use super::versions::{named, version_variables};
-use k3sup_rs_cluster::fence::{K3S_MARK, K3sMark, Operation, aside};
-use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
-use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
-use k3sup_rs_cluster::restore::Seen;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use crate::journal::now_unix_s;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Observed, Output, Read};
 use crate::restore::execution::{Execution, RESET_MS};
 use crate::restore::server::{RestoreServer, put};
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_k3s::Named;
 
 /// What all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
 const DONE: &str = "restart without --cluster-reset flag now";

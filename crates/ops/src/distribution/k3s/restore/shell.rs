@@ -1,7 +1,8 @@
 //! Runs the short commands of a restore on a K3s server.
 
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_core::error::Failure;
+
 use crate::restore::server::RestoreServer;
 
 /// How long a short command on a server may take.

@@ -1,17 +1,17 @@
 //! Which K3s version may take over the snapshot's data, or the old data in a rollback.
 
-use serde_json::{Value as Json, json};
-
-use super::shell::COMMAND_MS;
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
 use k3sup_rs_cluster::restore::Seen;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_k3s::{Named, k3s_named};
+use serde_json::{Value as Json, json};
+
+use super::shell::COMMAND_MS;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
-use k3sup_rs_k3s::{Named, k3s_named};
-use k3sup_rs_ansible::template::Engine;
 
 /// The K3s that the inventory names for the server called `name`.
 pub(super) fn named(job: &RestoreJob<'_>, name: &str) -> Result<Named, Failure> {

@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{Observed, Read};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_ssh::Session;
 use k3sup_rs_runner::Place;
 use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_ssh::Session;
+
 use crate::server;
-use k3sup_rs_ansible::template::Engine;
 use crate::verify::{DrillState, MemberHashes};
 
 /// How often it is asked who leads. Each time costs the server a `kubectl` or two.

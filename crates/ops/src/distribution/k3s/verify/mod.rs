@@ -4,23 +4,22 @@ mod config_maps;
 mod members;
 
 use async_trait::async_trait;
+use config_maps::{ConfigMaps, NAMESPACE};
 use futures::future::BoxFuture;
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_distribution::settings::{said_address, server_port, server_url};
+use k3sup_rs_runner::reach::Reach;
 use serde_json::Value as Json;
 
 use super::K3s;
-use k3sup_rs_cluster::view::ClusterView;
 use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
 use crate::kube_api::{self, Api};
 use crate::kubeconfig;
-use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_distribution::settings::{server_port, server_url};
-use k3sup_rs_runner::reach::Reach;
-use k3sup_rs_distribution::settings::said_address;
-use k3sup_rs_ansible::template::Engine;
 use crate::verify::{DrillState, Endpoints};
-use config_maps::{ConfigMaps, NAMESPACE};
 
 #[async_trait(?Send)]
 impl Verify for K3s {
@@ -120,8 +119,9 @@ impl Workload for ApiWorkload {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k3sup_rs_cluster::view::NodeView;
+
+    use super::*;
     use crate::testing::inventory_of;
 
     #[test]

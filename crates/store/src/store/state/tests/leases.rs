@@ -1,7 +1,8 @@
 //! Tests of leases, alarms and system records.
 
-use super::*;
 use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
+
+use super::*;
 use crate::store::types::{AlarmKind, MemberRecord};
 
 #[test]

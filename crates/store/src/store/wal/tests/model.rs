@@ -1,8 +1,7 @@
 //! A model of the log's expected contents after a sequence of calls.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
