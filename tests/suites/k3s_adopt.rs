@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use crate::support::k3s::{fake, state};
+use crate::support::k3s::{fake, state, wait_for_kubelets};
 use crate::support::{Lab, shown};
 
 /// A lab whose hosts are up and have nothing on them.
@@ -35,7 +35,7 @@ impl Others {
         Some(Self { lab, adopted })
     }
 
-    /// Installs and starts K3s on a host, in the form of K3s's own installer.
+    /// Installs K3s on a host as K3s's own installer does, starts it, and waits until its node is `Ready`.
     pub(crate) fn install(&self, host: &str, node: &Node<'_>) {
         let root = self.lab.host_dir(host);
         let at = |path: &str| {
@@ -67,6 +67,7 @@ impl Others {
         );
         std::fs::write(&play, text).unwrap();
         self.lab.ok(["play", play.to_str().unwrap(), "-i", self.lab.inventory_path(), "--yes"]);
+        wait_for_kubelets(&self.lab);
     }
 
     /// As a person whose home is the lab's directory.

@@ -4,11 +4,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
 
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use serde_json::Value;
 
-use super::Lab;
+use super::{Lab, wait_for};
 
 /// What the script says that it is, unless a test wants another version.
 pub const VERSION: &str = "v1.36.3+k3s1";
@@ -106,6 +107,21 @@ pub fn kubectl(lab: &Lab, host: &str, args: &[&str]) -> Result<String, String> {
 pub fn state(lab: &Lab) -> Value {
     let text = std::fs::read_to_string(beside(lab, "fake-k3s.json")).expect("the script's state");
     serde_json::from_str(&text).expect("JSON")
+}
+
+/// Waits until every kubelet that was started reports its node as `Ready`.
+///
+/// As with a real K3s, the service is up before the node is `Ready`. The product's operations wait for both; a test
+/// that starts K3s by other means must call this.
+pub fn wait_for_kubelets(lab: &Lab) {
+    let state = state(lab);
+    let clusters = state["clusters"].as_object().expect("clusters").values();
+    let kubelets = clusters.filter_map(|cluster| cluster["kubelets"].as_object()).flatten();
+    let ready_at = kubelets.map(|(_, kubelet)| kubelet["ready_at"].as_f64().expect("a time"));
+    let last = ready_at.reduce(f64::max).expect("a kubelet that was started");
+    wait_for("the nodes to be Ready", || {
+        (UNIX_EPOCH.elapsed().ok()?.as_secs_f64() > last).then_some(())
+    });
 }
 
 /// Gives the three servers real certificates before they start, so that they can be asked.

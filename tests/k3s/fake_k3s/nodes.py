@@ -12,6 +12,9 @@ from .files import ROOT, read, write
 from .settings import option_list
 from .state import Json
 
+# Seconds from the start of a kubelet until its node is Ready.
+STARTUP = 0.6
+
 
 def is_unlabelled() -> bool:
     """Return whether to play a server that has just joined, which K3s has not labelled yet."""
@@ -61,20 +64,21 @@ def register(cluster: Json, config: Json, role: str, member: str | None = None) 
     if member and not is_unlabelled():
         node["metadata"]["labels"]["node-role.kubernetes.io/etcd"] = "true"
         node["metadata"]["annotations"] = {"etcd.k3s.cattle.io/node-name": member, "etcd.k3s.cattle.io/node-address": config["node-ip"]}
-    # When the kubelet started, and whether the node was already registered.
-    cluster.setdefault("kubelets", {})[name] = [time.time(), name in cluster["nodes"]]
+    now = time.time()
+    cluster.setdefault("kubelets", {})[name] = {"started_at": now, "ready_at": now + STARTUP, "was_known": name in cluster["nodes"]}
     cluster["nodes"][name] = node
     return known
 
 
 def readiness(cluster: Json, name: str, is_up: bool) -> Json:
     """Return a node's Ready condition. After a start it is briefly stale, then False, then True."""
-    start, was_known = cluster["kubelets"][name]
+    kubelet = cluster["kubelets"][name]
+    start = kubelet["started_at"]
     status, message, told = "True", "kubelet is posting ready status", start + 1
     if not is_up:
         status, message = "Unknown", "Kubelet stopped posting node status."
-    elif was_known and time.time() < start + 0.3:
+    elif kubelet["was_known"] and time.time() < start + STARTUP / 2:
         told = start - 60
-    elif time.time() < start + 0.6:
+    elif time.time() < kubelet["ready_at"]:
         status, message = "False", "PLEG is not healthy: pleg has yet to be successful"
     return {"type": "Ready", "status": status, "message": message, "lastHeartbeatTime": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(told))}
