@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::BINARY;
 
 /// Names of cases that are known to fail, one a line. It only ever gets shorter.
-const KNOWN: &str = include_str!("../cases-failing.txt");
+const KNOWN: &str = include_str!("../cases/known-failures.txt");
 
 /// `PATH` with ansible-core, whose code modules in Python need: `.ci/ansible target/ansible` installs it.
 fn path() -> std::ffi::OsString {
@@ -58,7 +58,9 @@ fn playbooks_and_inventories_come_to_the_same_as_with_ansible() {
     let mut wrong: Vec<String> = known
         .iter()
         .filter(|name| !failed.contains_key(*name))
-        .map(|name| format!("{name} passes: take it off the list in tests/cases-failing.txt"))
+        .map(|name| {
+            format!("{name} passes: take it off the list in tests/cases/known-failures.txt")
+        })
         .collect();
     let new = failed.iter().filter(|(name, _)| !known.contains(name));
     wrong.extend(new.map(|(name, difference)| format!("{name}: {difference}")));

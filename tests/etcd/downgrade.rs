@@ -4,7 +4,7 @@
 use crate::support;
 use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
 use crate::support::member::Alone;
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use k3sup_rs::rpc::client::{Client, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction::{self as Action, Cancel, Enable, Validate};

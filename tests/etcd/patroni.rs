@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use crate::support::{shown, wait_for};
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::member::Member;
 use crate::support::store::{Store, insist};
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use k3sup_rs::rpc::client::TlsFiles;

@@ -226,12 +226,15 @@ fn damaged_files_are_read_or_refused_within_a_cap() {
         .arg("--as=3221225472")
         .arg(format!("--cpu={}", rounds().div_ceil(400) * 300))
         .arg(std::env::current_exe().unwrap());
-    reader.args(["damaged::damaged_files", "--nocapture", "--test-threads=1"]);
+    // This test is the only one in its module. Test names do not include the crate's name.
+    let (_, module) = module_path!().split_once("::").unwrap();
+    reader.args([module, "--include-ignored", "--nocapture", "--test-threads=1"]);
     let output = reader.env(FILES, files.path()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     let last: Vec<&str> = said.lines().rev().take(30).collect();
     let last: Vec<&str> = last.into_iter().rev().collect();
     assert!(output.status.success(), "{}: {}", output.status, last.join("\n"));
+    assert!(said.contains(", change "), "the child process ran no test: {said}");
     let seed = said.lines().next().unwrap_or_default();
     eprintln!("{seed}: {} changed files were read", said.matches(", change ").count());
 }

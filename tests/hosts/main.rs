@@ -13,15 +13,16 @@
 )]
 
 mod cgroups;
-mod disturbed;
 mod ends;
 mod faults;
 mod fleet;
+mod interrupted;
 mod k3s;
 mod k3s_faults;
 mod k3s_lifecycle;
-mod life;
+mod lifecycle;
 mod machines;
+mod operations;
 mod pods;
 mod secrets;
 mod serving;
@@ -30,4 +31,3 @@ mod support;
 mod traffic;
 mod trees;
 mod units;
-mod verbs;

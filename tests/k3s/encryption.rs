@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::k3s_adopt::{Node, Others};
+use crate::k3s::adopt::{Node, Others};
 use crate::support::k3s::{self, beside, state};
 use crate::support::{Lab, shown};
 

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Output;
 
-use crate::k3s_adopt::{Node, Others};
+use crate::k3s::adopt::{Node, Others};
 use crate::support::k3s::{Release, fake, kubectl};
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, move_servers, ok};
 

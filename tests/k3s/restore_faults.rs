@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::k3s_adopt::Others;
-use crate::k3s_lifecycle::install_as_k3s_ansible;
+use crate::k3s::adopt::Others;
+use crate::k3s::lifecycle::install_as_k3s_ansible;
 use crate::support::k3s::{self, Release, kubectl, state};
 use crate::support::k3s_lifecycle::{SERVERS, edit};
 use crate::support::{Lab, shown};

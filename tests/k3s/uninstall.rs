@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::k3s_adopt::{Node, Others};
+use crate::k3s::adopt::{Node, Others};
 use crate::support::namespace::Namespace;
 use crate::support::{Lab, k3s, shown};
 

@@ -1,5 +1,5 @@
 //! The operations on a K3s cluster of three servers and an agent, written once for the fake K3s on lab hosts
-//! (`tests/suites/k3s_lifecycle.rs`) and for a real K3s on systemd hosts (`tests/hosts/k3s_lifecycle.rs`).
+//! (`tests/k3s/lifecycle.rs`) and for a real K3s on systemd hosts (`tests/hosts/k3s_lifecycle.rs`).
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -25,7 +25,7 @@ pub mod seed;
 pub mod server;
 pub mod sshd;
 pub mod store;
-pub mod trio;
+pub mod three_members;
 
 use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader};

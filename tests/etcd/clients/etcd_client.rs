@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use crate::support::member::Member;
 use crate::support::namespace::Namespace;
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use crate::support::{shown, wait_for};
 
 /// What the names are in the network: `node4` is one that a test adds.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::support::shown;
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 
 /// Where the clients are: `K3SUP_TEST_CLIENTS` names the directory, else it is the one that
 /// `.ci/clients target/clients` fills. `None`, and a word about it, when there is none.
@@ -22,9 +22,9 @@ fn clients() -> Option<PathBuf> {
     Some(directory)
 }
 
-/// A script of `tests/suites/clients`.
+/// A script of `tests/etcd/clients`.
 fn script(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suites/clients").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/etcd/clients").join(name)
 }
 
 /// The interpreter of one of the Python environments, with a script to run.

@@ -3,27 +3,16 @@
 //!
 //! What is known to differ (docs/etcd-api.md) is not asked for.
 
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a test fails by panicking and tells by printing"
-)]
-
 mod random;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use crate::support::BINARY;
+use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
 use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use random::{Answer, Op, Random, ask, events};
-use support::BINARY;
-use support::etcd::{Etcd, SLOW_ELECTIONS};
 
 /// Requests in each half of a history.
 const REQUESTS: usize = 2500;

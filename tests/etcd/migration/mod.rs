@@ -1,7 +1,8 @@
 //! A cluster moves out to etcd and in from it: with etcd's own programs, `etcdctl snapshot save` of one
 //! is what the other begins with, and all revisions, hashes, leases, users and roles are the same.
 
-mod alone;
+mod standalone;
+
 use crate::support;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::etcd::{COMMAND_TIMEOUT, Ctl, Etcd, clients, text};
 use crate::support::server::Server;
 use crate::support::store::{Store, insist};
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::node::snapshots::inspect::inspect;
 

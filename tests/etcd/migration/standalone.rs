@@ -11,7 +11,7 @@ use super::{COMPACTED, content, ctl, fill, tools, utl, works};
 use crate::support::etcd::{Ctl, Etcd, text};
 use crate::support::member::Member;
 use crate::support::store::Store;
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use crate::support::{BINARY, shown, wait_for};
 
 const REAL: &str = "127.98.5.1";

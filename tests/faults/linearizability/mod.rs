@@ -8,7 +8,7 @@ mod check;
 mod clients;
 mod disk;
 mod leases;
-mod ways;
+mod links;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 use crate::support::member::Member;
 use crate::support::seed::Random;
 use crate::support::store::Store;
-use crate::support::trio::Trio;
+use crate::support::three_members::Trio;
 use crate::support::wait_for;
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use rustix::process::{Pid, Signal, kill_process};
 
 use disk::Disk;
-use ways::Ways;
+use links::Ways;
 
 const NET: &str = "75.1";
 

@@ -1,0 +1,6 @@
+//! Playbooks and inventories: compatibility with Ansible, untrusted host output and SSH.
+
+mod cases;
+mod play;
+mod ssh;
+mod untrusted_output;

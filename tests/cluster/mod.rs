@@ -1,0 +1,14 @@
+//! Operations on clusters of the built-in node.
+
+mod data_formats;
+mod defrag;
+mod join;
+mod load_balancers;
+mod members;
+mod restore;
+mod rotation;
+mod snapshots;
+mod snapshots_s3;
+mod up;
+mod upgrade;
+mod verify;

@@ -1,0 +1,18 @@
+//! Operations on K3s clusters. The Python package `fake_k3s` in this directory stands in for K3s.
+
+mod adopt;
+mod bootstrap;
+mod encryption;
+mod k3sup_commands;
+mod lifecycle;
+mod operations;
+mod restore;
+mod restore_faults;
+mod settings;
+mod snapshots;
+mod token;
+mod uninstall;
+mod up;
+mod upgrade;
+mod verify;
+mod versions;
