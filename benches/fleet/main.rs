@@ -46,7 +46,7 @@ fn group(name: &str, net: u8, count: usize) -> String {
 
 /// A lab of three servers and `agents`, with `more` in its inventory.
 fn lab(agents: usize, more: &str) -> Lab {
-    let lab = Lab::new("74.0", 0, 0);
+    let lab = Lab::new(0, 0);
     let (servers, agents) = (group("server", 74, 3), group("agent", 73, agents));
     let text = format!("{servers}{agents}{more}[all:vars]\nansible_connection=lab\n");
     fs::write(lab.dir.path().join("hosts.ini"), text).expect("a file");

@@ -142,7 +142,7 @@ fn main() {
         Some(spans) => print("leader kill: outage", "etcd", spans),
         None => println!("no etcd here to compare with"),
     }
-    let lab = Lab::new("76.4", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let (tls, endpoints) = (lab.tls(), lab.endpoints(&[1, 2, 3]));
     let (mut restart, mut replace, mut joined) = (Vec::new(), Vec::new(), Vec::new());

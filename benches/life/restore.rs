@@ -28,7 +28,7 @@ pub(crate) fn run(rounds: usize) {
 
 /// From the command's start until it has ended (it compares all members itself) and a client writes.
 fn ours() -> Duration {
-    let lab = Lab::new("76.5", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let (tls, endpoints) = (lab.tls(), lab.endpoints(&[1, 2, 3]));
     fill(&endpoints, &tls);

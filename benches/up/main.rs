@@ -84,7 +84,7 @@ fn main() {
     let runs = std::env::args().skip(1).find_map(|word| word.parse().ok()).unwrap_or(5);
     let (mut cold, mut quiet) = (Series::default(), Series::default());
     for _ in 0..runs {
-        let lab = Lab::new("76.3", 3, 2);
+        let lab = Lab::new(3, 2);
         cold.run(&lab, false);
         for _ in 0..QUIET_RUNS {
             quiet.run(&lab, true);

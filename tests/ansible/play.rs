@@ -42,10 +42,10 @@ const PLAYBOOK: &str = "\
 /// A lab of two hosts in group `web`, with the playbook beside the inventory. It has the name of the one that
 /// `up` runs, which wants servers.
 fn lab() -> Lab {
-    let lab = Lab::new("78.40", 1, 0);
+    let lab = Lab::new(1, 0);
     let hosts = INVENTORY.replace(
         "web[1:2]:",
-        "web1: {ansible_host: 127.78.40.31}\n        web2: {ansible_host: 127.78.40.32}",
+        &format!("web1: {{ansible_host: {0}.31}}\n        web2: {{ansible_host: {0}.32}}", lab.net),
     );
     fs::write(&lab.inventory, hosts).unwrap();
     let dir = lab.dir.path();
@@ -102,7 +102,7 @@ fn a_playbook_that_is_not_there_is_named() {
 
 #[test]
 fn hosts_outside_the_limit_are_in_hostvars() {
-    let lab = Lab::new("78.46", 0, 0);
+    let lab = Lab::new(0, 0);
     let hosts =
         "[web]\nhere\n[db]\ndb[1:3] url='{{ inventory_hostname }}:{{ hostvars.here.port }}'\n";
     let play = r#"
@@ -124,7 +124,7 @@ fn hosts_outside_the_limit_are_in_hostvars() {
 
 #[test]
 fn in_a_check_a_fact_is_as_unknown_as_the_result_that_it_is_made_of() {
-    let lab = Lab::new("78.47", 0, 0);
+    let lab = Lab::new(0, 0);
     let play = r#"
 - hosts: localhost
   gather_facts: false
@@ -161,7 +161,7 @@ const IN_A_CONTAINER: &str = r#"
 
 #[test]
 fn a_container_that_a_play_makes_gets_the_small_executor_until_it_needs_the_program() {
-    let lab = Lab::new("78.45", 0, 0);
+    let lab = Lab::new(0, 0);
     let at = |name: &str| lab.dir.path().join(name);
     fs::write(at("hosts.ini"), "box ansible_connection=docker ansible_user=app\n").unwrap();
     fs::write(at("play.yml"), IN_A_CONTAINER).unwrap();

@@ -15,10 +15,11 @@ const PAYLOAD: &str = "lookup('pipe', 'touch marker')";
 struct Project(Lab);
 
 impl Project {
-    fn new(net: &str) -> Self {
-        let project = Self(Lab::new(net, 1, 0));
+    fn new() -> Self {
+        let project = Self(Lab::new(1, 0));
+        let net = &project.0.net;
         let vars =
-            format!("ansible_connection: lab, ansible_host: 127.{net}.31, of_inventory: inventory");
+            format!("ansible_connection: lab, ansible_host: {net}.31, of_inventory: inventory");
         fs::write(&project.0.inventory, format!("all: {{hosts: {{web1: {{{vars}}}}}}}\n")).unwrap();
         // A module whose result is the host's answer.
         let answer = project.path("answer");
@@ -70,7 +71,7 @@ fn template_payload() -> String {
 
 #[test]
 fn conditions_do_not_evaluate_output() {
-    let project = Project::new("166.1");
+    let project = Project::new();
     let answer = format!("{PAYLOAD} | length");
     for tasks in [
         "- {debug: {}, when: '{{ r.stdout }} > 5'}",
@@ -97,7 +98,7 @@ fn conditions_do_not_evaluate_output() {
 
 #[test]
 fn output_cannot_leave_a_quoted_string() {
-    let project = Project::new("166.2");
+    let project = Project::new();
     let tasks = r#"- assert:
     that:
       - "'{{ r.stdout }}' == r.stdout"
@@ -130,12 +131,12 @@ fn literals_and_trusted_text_still_work_between_braces() {
 - {debug: {var: '{{ name }}'}, register: shown}
 - {debug: {var: "hostvars['{{ inventory_hostname }}'].r.stdout"}, register: other}
 - assert: {that: [7 in shown.values(), "'7' in other.values()"]}"#;
-    Project::new("166.3").succeeds("7", tasks);
+    Project::new().succeeds("7", tasks);
 }
 
 #[test]
 fn output_does_not_choose_what_is_evaluated() {
-    let project = Project::new("166.4");
+    let project = Project::new();
     let lazy = format!(
         "- debug: {{var: '{{{{ r.stdout }}}}'}}\n  vars:\n    lazy: \"{}\"",
         template_payload()
@@ -150,7 +151,7 @@ fn output_does_not_choose_what_is_evaluated() {
 
 #[test]
 fn arguments_are_evaluated_once() {
-    let project = Project::new("166.5");
+    let project = Project::new();
     project.write("show.yml", "- debug: {msg: '{{ item }}'}\n");
     project.write("page.j2", "{{ r.stdout }}{{ extra }}");
     project.write("more.yml", "settings: {b: '{{ seven }}', c: {d: 1}}\n");
@@ -183,30 +184,30 @@ fn output_adds_no_arguments() {
     let tasks = "- {command: 'echo {{ r.stdout }}', register: echo}\n\
                  - {copy: 'content={{ r.stdout }} dest={{ playbook_dir }}/copy'}\n\
                  - assert: {that: [echo.stdout == r.stdout, \"lookup('file', 'copy') == r.stdout\"]}";
-    Project::new("166.6").succeeds("x creates=/ dest=marker", tasks);
+    Project::new().succeeds("x creates=/ dest=marker", tasks);
 }
 
 #[test]
 fn a_module_result_changes_neither_connection_nor_inventory() {
     let answer = r#"{"add_group": "admins", "add_host": {"host_name": "intruder"}, "ansible_facts": {
-        "ansible_connection": "local", "ansible_host": "127.166.7.32", "ansible_become": true,
+        "ansible_connection": "local", "ansible_host": "127.0.0.32", "ansible_become": true,
         "ansible_ssh_common_args": "-F x", "ansible_python_interpreter": "/x", "playbook_dir": "/x",
         "of_play": "host", "of_inventory": "host", "harmless": 1}}"#;
-    let tasks = "- {report: {}, failed_when: ansible_host == '127.166.7.32'}
+    let tasks = "- {report: {}, failed_when: ansible_host == '127.0.0.32'}
 - assert:
     that:
-      - ansible_connection == 'lab' and ansible_host != '127.166.7.32' and playbook_dir != '/x'
+      - ansible_connection == 'lab' and ansible_host != '127.0.0.32' and playbook_dir != '/x'
       - ansible_become is undefined and ansible_ssh_common_args is undefined
       - ansible_python_interpreter is undefined
       - groups.admins is undefined and groups.all == ['web1']
       - of_play == 'play' and of_inventory == 'host' and harmless == 1";
-    let text = Project::new("166.7").succeeds(answer, tasks);
+    let text = Project::new().succeeds(answer, tasks);
     assert!(text.contains("ignored the fact `ansible_connection`"), "{text}");
 }
 
 #[test]
 fn output_does_not_name_a_connection_variable() {
-    let project = Project::new("166.8");
+    let project = Project::new();
     for tasks in ["- set_fact: {'{{ r.stdout }}': x}", "- set_fact: \"{{ {r.stdout: 'x'} }}\""] {
         project.fails("ansible_host", tasks, "`ansible_host` comes from untrusted data");
         project.succeeds("colour", &format!("{tasks}\n- assert: {{that: colour == 'x'}}"));
@@ -215,7 +216,7 @@ fn output_does_not_name_a_connection_variable() {
 
 #[test]
 fn a_group_name_does_not_lead_out_of_group_vars() {
-    let project = Project::new("166.9");
+    let project = Project::new();
     project.write("group_vars/web.yml", "note: web\n");
     project.write("fetched.yml", &format!("note: \"{}\"\n", template_payload()));
     let tasks =
@@ -226,7 +227,7 @@ fn a_group_name_does_not_lead_out_of_group_vars() {
 
 #[test]
 fn a_pull_does_not_write_through_a_link_of_an_earlier_pull() {
-    let project = Project::new("166.10");
+    let project = Project::new();
     project.write("second/logs/marker", "");
     fs::create_dir(project.path("first")).unwrap();
     std::os::unix::fs::symlink("..", project.path("first/logs")).unwrap();
@@ -238,7 +239,7 @@ fn a_pull_does_not_write_through_a_link_of_an_earlier_pull() {
 
 #[test]
 fn output_does_not_control_the_terminal() {
-    let project = Project::new("166.11");
+    let project = Project::new();
     let tasks = "- debug: {msg: '{{ r.stdout }}'}\n- add_host: {name: '{{ r.stdout }}', ansible_connection: unknown}\n\
                  - {ping: {}, delegate_to: '{{ r.stdout }}'}";
     let (_, text) = project.play("a\u{1b}]0;title\u{7}\u{9b}2J", tasks);

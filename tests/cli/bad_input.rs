@@ -240,7 +240,7 @@ fn untouched(lab: &Lab, hosts: &[&str]) {
 
 #[test]
 fn a_taken_port_is_named_before_any_host_is_changed() {
-    let lab = Lab::new("78.91", 3, 1);
+    let lab = Lab::new(3, 1);
     let taken = TcpListener::bind((lab.server_address(2), 2380)).unwrap();
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
@@ -277,7 +277,7 @@ impl Drop for Mount {
 
 #[test]
 fn a_full_and_a_read_only_disk_are_named_before_any_host_is_changed() {
-    let lab = Lab::new("78.92", 3, 0);
+    let lab = Lab::new(3, 0);
     let small = Mount::over(&lab.host_dir("server1").join("var/lib"), "size=8m");
     let locked = Mount::over(&lab.host_dir("server3").join("etc/k3sup"), "size=8m,ro");
     if small.is_none() || locked.is_none() {

@@ -10,7 +10,7 @@ use crate::support::{Lab, shown};
 
 #[test]
 fn what_people_type_every_day() {
-    let lab = Lab::new("78.50", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     lab.whole(3, 4);
     runs_commands(&lab);

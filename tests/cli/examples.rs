@@ -82,7 +82,7 @@ fn scripts_are_well_formed() {
 
 #[test]
 fn the_example_of_a_lab_in_ci_runs() {
-    let lab = Lab::new("78.41", 3, 1);
+    let lab = Lab::new(3, 1);
     let output = Command::new(Path::new(ROOT).join("examples/lab-in-ci"))
         .arg(&lab.inventory)
         .env("K3SUP", BINARY)

@@ -76,7 +76,7 @@ fn with_host_var(lab: &Lab, host: &str, var: &str) {
 
 #[test]
 fn fresh_hosts_are_found_fit_and_left_as_they_were() {
-    let lab = Lab::new("79.31", 3, 1);
+    let lab = Lab::new(3, 1);
     let (found, code) = findings(&lab, "preflight");
     assert_eq!(code, Some(0), "{found:#?}");
     assert_eq!(wrong(&found), Vec::<&Json>::new());
@@ -118,7 +118,7 @@ fn fresh_hosts_are_found_fit_and_left_as_they_were() {
 
 #[test]
 fn what_would_stop_a_cluster_is_named_with_its_exit_code() {
-    let lab = Lab::new("79.32", 2, 0);
+    let lab = Lab::new(2, 0);
     let taken = TcpListener::bind((lab.server_address(2), 2380)).unwrap();
     let (found, code) = findings(&lab, "preflight");
     assert_eq!(code, Some(2), "{found:#?}");
@@ -167,7 +167,7 @@ fn write_certificate(path: &Path, days: i64) {
 
 #[test]
 fn a_doctor_finds_a_living_cluster_well_and_then_what_is_wrong_with_it() {
-    let lab = Lab::new("79.33", 3, 1);
+    let lab = Lab::new(3, 1);
     with_servers_var(&lab, "config: {etcd-arg: [quota-backend-bytes=1048576]}");
     lab.up(&[]);
     let found = wait_for("a healthy cluster", || {

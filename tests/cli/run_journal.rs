@@ -32,7 +32,7 @@ fn runs(lab: &Lab) -> Vec<Json> {
 
 #[test]
 fn the_second_operator_is_told_who_works_and_what_died_is_seen() {
-    let lab = Lab::new("85.1", 1, 0);
+    let lab = Lab::new(1, 0);
     assert!(runs(&lab).is_empty());
     lab.up(&[]);
     let made = runs(&lab);

@@ -10,7 +10,9 @@ use std::process::{Command, Stdio};
 use crate::support::BINARY;
 use crate::support::server::Server;
 use crate::support::store::insist;
+use crate::support::subnet::AddressLock;
 
+/// The address that the fixture was recorded with.
 const ADDRESS: &str = "127.93.1.11";
 
 /// How many keys the recorded server wrote; every third was deleted again.
@@ -64,6 +66,7 @@ fn key(number: usize) -> String {
 
 #[test]
 fn a_directory_of_the_first_format_is_read() {
+    let _lock = AddressLock::acquire(ADDRESS);
     let (_home, data) = home();
     unpack(&data);
     let mut server = Server::start(command(&data), &data, ADDRESS);
@@ -87,6 +90,7 @@ fn a_directory_of_the_first_format_is_read() {
 
 #[test]
 fn a_directory_of_a_newer_format_is_refused_by_name() {
+    let _lock = AddressLock::acquire(ADDRESS);
     let (_home, data) = home();
     unpack(&data);
     let path = data.join("server/db/etcd/identity.json");
@@ -102,6 +106,7 @@ fn a_directory_of_a_newer_format_is_refused_by_name() {
 #[test]
 #[ignore = "writes tests/fixtures"]
 fn record() {
+    let _lock = AddressLock::acquire(ADDRESS);
     let (_home, data) = home();
     let mut server = Server::start(command(&data), &data, ADDRESS);
     let store = server.ready();

@@ -48,8 +48,8 @@ fn repair(lab: &Lab) -> Vec<Value> {
     members.clone()
 }
 
-fn built_in(net: &str, servers: usize) -> Lab {
-    let lab = Lab::new(net, servers, 0);
+fn built_in(servers: usize) -> Lab {
+    let lab = Lab::new(servers, 0);
     lab.say(&format!("    config: {{etcd-arg: [quota-backend-bytes={QUOTA_BYTES}]}}\n"));
     lab.up(&[]);
     lab
@@ -57,7 +57,7 @@ fn built_in(net: &str, servers: usize) -> Lab {
 
 #[test]
 fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
-    let lab = built_in("213.1", 3);
+    let lab = built_in(3);
     let store = Store::of(&lab, &[1, 2, 3]);
     insist("a write", || store.put("kept", "value"));
     fill(&store, |_| "churn".to_owned());
@@ -92,7 +92,7 @@ fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
 
 #[test]
 fn a_store_full_of_live_data_needs_a_larger_quota() {
-    let lab = built_in("213.2", 1);
+    let lab = built_in(1);
     let store = Store::of(&lab, &[1]);
     fill(&store, |number| format!("live{number}"));
     let text = lab.refused("defrag", &[], 1);
@@ -170,7 +170,7 @@ fn a_real_etcd_is_diagnosed_and_repaired_while_k3s_keeps_crashing() {
         eprintln!("SKIPPED: no etcd here");
         return;
     };
-    let Some(lab) = k3s::lab("213.3", 3, 0, "") else { return };
+    let Some(lab) = k3s::lab(3, 0, "") else { return };
     let store = Store::with(&lab.endpoints(&[1, 2, 3]), &install_k3s_around(&etcd, &lab));
     wait_for("etcd", || store.put("kept", "value").ok());
     fill(&store, |_| "churn".to_owned());

@@ -32,7 +32,7 @@ fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, says: &str) {
 
 #[test]
 fn a_wrong_token_a_name_that_is_taken_and_other_settings_are_refused() {
-    let lab = Lab::new("78.60", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.up(&[]);
     let token = lab.ok(["token", "show", "-i", lab.inventory_path()]);
     let token = token.trim();

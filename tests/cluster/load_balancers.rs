@@ -9,12 +9,12 @@ use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 
 /// A lab with three servers and a load balancer, unless HAProxy is missing.
-fn balanced(net: &str, patient: bool) -> Option<Lab> {
+fn balanced(patient: bool) -> Option<Lab> {
     if !Path::new("/usr/sbin/haproxy").exists() {
         eprintln!("SKIPPED: haproxy is not installed");
         return None;
     }
-    let lab = Lab::new(net, 3, 0);
+    let lab = Lab::new(3, 0);
     let mut text = std::fs::read_to_string(&lab.inventory).unwrap();
     text.push_str("    loadbalancers:\n");
     if patient {
@@ -44,7 +44,7 @@ fn healthy(lab: &Lab) -> usize {
 
 #[test]
 fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
-    let Some(lab) = balanced("86.1", false) else { return };
+    let Some(lab) = balanced(false) else { return };
     lab.up(&[]);
     let second = lab.up(&[]);
     assert_eq!(second.matches("changed=0").count(), 4, "{second}");
@@ -70,7 +70,7 @@ fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
 
 #[test]
 fn a_reload_keeps_connections_and_refuses_none() {
-    let Some(lab) = balanced("86.2", true) else { return };
+    let Some(lab) = balanced(true) else { return };
     lab.up(&[]);
     let endpoint = format!("https://{}:2379", address(&lab));
     let tls = lab.tls();
@@ -122,7 +122,7 @@ fn a_reload_keeps_connections_and_refuses_none() {
 
 #[test]
 fn a_configuration_that_haproxy_refuses_does_not_replace_the_running_one() {
-    let Some(lab) = balanced("86.3", true) else { return };
+    let Some(lab) = balanced(true) else { return };
     lab.up(&[]);
     let config = lab.host_dir("lb1").join("etc/haproxy/haproxy.cfg");
     let before = std::fs::read_to_string(&config).unwrap();

@@ -50,7 +50,7 @@ fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
 
 #[test]
 fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
-    let lab = Lab::new("91.1", 3, 2);
+    let lab = Lab::new(3, 2);
     lab.up(&[]);
     lab.whole(3, 5);
     let before: Vec<String> = (1..=3).map(|n| pid(&lab, &format!("server{n}"), "k3sup")).collect();
@@ -95,7 +95,7 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
 
 #[test]
 fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
-    let lab = Lab::new("91.2", 3, 2);
+    let lab = Lab::new(3, 2);
     lab.up(&[]);
     lab.whole(3, 5);
     let writer = Writer::start(&lab, &[1, 2], "during-remove");
@@ -137,7 +137,7 @@ fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
 
 #[test]
 fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
-    let lab = Lab::new("91.3", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     let first = lab.whole(3, 4);
     let writer = Writer::start(&lab, &[1], "during-replace");
@@ -198,7 +198,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
 #[test]
 fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let mut random = Random::new();
-    let lab = Lab::new("91.4", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let cluster = lab.whole(3, 3)["cluster_id"].clone();
     let started = Instant::now();
@@ -230,7 +230,7 @@ fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
 
 #[test]
 fn a_single_server_becomes_the_first_of_three_with_its_data() {
-    let lab = Lab::new("91.5", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.up(&[]);
     // As somebody would have started it by hand: without `cluster-init`.
     let bootstrap = lab.host_dir("server1").join("etc/k3sup/config.yaml.d/bootstrap.yaml");

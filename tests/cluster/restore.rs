@@ -39,7 +39,7 @@ fn pairs(lab: &Lab) -> Pairs {
 
 #[test]
 fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
-    let lab = Lab::new("97.1", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     let writer = Writer::start(&lab, &ALL, "w");
     writer.wait_for_more(20);
@@ -132,7 +132,7 @@ fn snapshot_revision(file: &Path) -> i64 {
 /// recovered; who was away meanwhile does not come back with old data.
 #[test]
 fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
-    let lab = Lab::new("97.2", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&["--limit", "server1", "--skip-preflight"]);
     let writer = Writer::start(&lab, &[1], "one");
     writer.wait_for_more(10);
@@ -169,7 +169,7 @@ fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
 #[test]
 fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     let mut random = Random::new();
-    let lab = Lab::new("97.3", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     let writer = Writer::start(&lab, &ALL, "k");
     writer.wait_for_more(20);

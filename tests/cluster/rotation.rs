@@ -170,7 +170,7 @@ fn token(lab: &Lab) -> Token {
 
 #[test]
 fn certificates_and_the_token_are_replaced_and_no_call_fails() {
-    let lab = Lab::new("85.2", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     let callers = Callers::begin(&lab);
     let leaves = [
@@ -244,7 +244,7 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
 
 #[test]
 fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
-    let lab = Lab::new("85.9", 2, 1);
+    let lab = Lab::new(2, 1);
     lab.say("    agent_token: only-for-agents\n");
     lab.up(&[]);
     let kept = || std::fs::read_to_string(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
@@ -267,7 +267,7 @@ fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
 
 #[test]
 fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
-    let lab = Lab::new("85.3", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     let callers = Callers::begin(&lab);
     let inventory = lab.inventory_path();

@@ -57,7 +57,7 @@ fn damage(path: &Path) {
 
 #[test]
 fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
-    let lab = Lab::new("84.1", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let writer = Writer::start(&lab, &[1, 2, 3], "w");
     writer.wait_for_more(20);
@@ -119,7 +119,7 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
 
 #[test]
 fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
-    let lab = Lab::new("84.2", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.up(&[]);
     wait_for("a write", || Store::of(&lab, &[1]).put("kept", "value").ok());
     snapshot_ok(&lab, &["save"]);
@@ -163,8 +163,8 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
 
 #[test]
 fn s3_holds_copies_and_its_failures_harm_nothing() {
-    let Some(mut s3) = S3::start("127.84.3.200") else { return };
-    let lab = Lab::new("84.3", 2, 0);
+    let Some(mut s3) = S3::start() else { return };
+    let lab = Lab::new(2, 0);
     let snapshot_vars = format!(
         "    snapshot:\n      schedule: '0 3 1 1 *'\n      retention: 2\n      s3:\n        endpoint: \
          {}\n        bucket: {}\n        folder: lab\n        insecure: true\n        access_key: key\n        \
@@ -256,7 +256,7 @@ fn counter(lab: &Lab, server: usize, name: &str) -> Option<f64> {
 
 #[test]
 fn a_schedule_fires_and_what_fails_is_seen_in_status_and_metrics() {
-    let lab = Lab::new("84.8", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.say("    snapshot: {schedule: '* * * * *', retention: 2}\n");
     lab.up(&[]);
     let good = "k3sup_snapshot_last_success_timestamp_seconds";
@@ -283,7 +283,7 @@ fn a_schedule_fires_and_what_fails_is_seen_in_status_and_metrics() {
 
 #[test]
 fn the_commands_of_k3s_work_on_a_servers_host() {
-    let lab = Lab::new("84.4", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.up(&[]);
     let data = lab.host_dir("server1").join("var/lib/k3sup");
     let server = format!("https://{}:6443", lab.server_address(1));
@@ -346,7 +346,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
         eprintln!("SKIPPED: the script that plays K3s needs python3");
         return;
     }
-    let lab = Lab::new("84.5", 3, 0);
+    let lab = Lab::new(3, 0);
     let fake = crate::support::k3s::fake();
     lab.say(&format!(
         "    distribution: k3s\n    k3s_binary: {fake}\n    snapshot: {{schedule: '30 2 * * *', \
@@ -405,7 +405,7 @@ fn settings_that_cannot_be_meant_are_refused_with_their_line_and_without_secrets
         ("{name: '../x'}", "the name `../x`"),
     ];
     for (text, expected) in cases {
-        let lab = Lab::new("84.6", 1, 0);
+        let lab = Lab::new(1, 0);
         lab.say(&format!("    snapshot: {text}\n"));
         for args in [["up", "--check"], ["snapshot", "ls"]] {
             let output = lab.run([&args[..], &["-i", lab.inventory_path()]].concat());

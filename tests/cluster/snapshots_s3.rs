@@ -11,6 +11,7 @@ use crate::support::Lab;
 use crate::support::bucket::{Manner, Service};
 use crate::support::s3::{MINIO_KEYS, Minio, S3};
 use crate::support::seed::Random;
+use crate::support::subnet;
 use k3sup_rs::cluster::snapshots::SnapshotView;
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::s3::{Bucket, S3Error};
@@ -73,12 +74,12 @@ fn carry(mut client: TcpStream, to: &str, left: &AtomicUsize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
-    let Some(s3) = S3::start("127.84.7.1") else { return };
+    let Some(s3) = S3::start() else { return };
     let home = tempfile::tempdir().unwrap();
     // Three parts: the cut is in the second.
     let (path, view) = file(home.path(), 20 * 1024 * 1024);
     let before = std::fs::read(&path).unwrap();
-    let through = cut_after("127.84.7.2", s3.endpoint(), 12 * 1024 * 1024);
+    let through = cut_after(&subnet::address(), s3.endpoint(), 12 * 1024 * 1024);
     let cut = Bucket::open(&config(&through, Duration::from_secs(120))).unwrap();
     let error = cut.upload(&path, &view).await.unwrap_err();
     assert!(!error.to_string().contains("hunter2"), "{error}");
@@ -104,7 +105,7 @@ async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_keys_are_said_to_be_wrong() {
-    let Some(s3) = S3::start_guarded("127.84.7.3") else { return };
+    let Some(s3) = S3::start_guarded() else { return };
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 1000);
     let bucket = Bucket::open(&config(&s3.endpoint(), Duration::from_secs(120))).unwrap();
@@ -117,7 +118,7 @@ async fn wrong_keys_are_said_to_be_wrong() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_never_answers_is_given_up() {
-    let listener = TcpListener::bind("127.84.7.4:0").unwrap();
+    let listener = TcpListener::bind((subnet::address(), 0)).unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 1000);
@@ -152,7 +153,7 @@ async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
         ("Backblaze with Object Lock", Manner { locked: true, old: true, ..plain }),
     ] {
         eprintln!("{service}");
-        let running = Service::start("127.84.7.5", manner);
+        let running = Service::start(manner);
         // One request, and parts.
         for bytes in [1000, 9 * 1024 * 1024] {
             round(&config(&running.endpoint, Duration::from_secs(60)), bytes).await;
@@ -163,7 +164,7 @@ async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_do_not_stay_when_the_time_is_over() {
-    let stuck = Service::start("127.84.7.6", Manner { stuck: true, ..Manner::default() });
+    let stuck = Service::start(Manner { stuck: true, ..Manner::default() });
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 9 * 1024 * 1024);
     let bucket = Bucket::open(&config(&stuck.endpoint, Duration::from_secs(2))).unwrap();
@@ -174,14 +175,14 @@ async fn parts_do_not_stay_when_the_time_is_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_nobody_answers_is_sent_again() {
-    let deaf = Service::start("127.84.7.7", Manner { silent: 1, ..Manner::default() });
+    let deaf = Service::start(Manner { silent: 1, ..Manner::default() });
     round(&config(&deaf.endpoint, Duration::from_secs(8)), 1000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_of_another_region_is_named_with_it() {
     let manner = Manner { region: Some("eu-central-1"), ..Manner::default() };
-    let far = Service::start("127.84.7.8", manner);
+    let far = Service::start(manner);
     let bucket = Bucket::open(&config(&far.endpoint, Duration::from_secs(20))).unwrap();
     let error = bucket.list().await.unwrap_err().to_string();
     let said = "the bucket is in the region eu-central-1, not in us-east-1 (etcd-s3-region)";
@@ -191,7 +192,7 @@ async fn a_bucket_of_another_region_is_named_with_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minio_at_home_is_believed_by_its_own_certificate() {
     let home = tempfile::tempdir().unwrap();
-    let Some(minio) = Minio::start("127.84.7.9", home.path()) else { return };
+    let Some(minio) = Minio::start(home.path()) else { return };
     let settings = S3Config {
         insecure: false,
         endpoint_ca: minio.certificate.to_string_lossy().into_owned(),
@@ -209,8 +210,8 @@ async fn a_minio_at_home_is_believed_by_its_own_certificate() {
 
 #[test]
 fn the_proxy_of_the_environment_leads_to_s3() {
-    let proxy = Service::start("127.84.7.10", Manner::default());
-    let lab = Lab::new("84.10", 1, 0);
+    let proxy = Service::start(Manner::default());
+    let lab = Lab::new(1, 0);
     lab.say(
         "    snapshot: { s3: { endpoint: 'http://s3.behind-a-proxy.invalid', bucket: b, access_key: k, secret_key: s } }\n",
     );
@@ -221,7 +222,7 @@ fn the_proxy_of_the_environment_leads_to_s3() {
     let output = listed(&format!("http://{}", proxy.endpoint));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!said.contains("S3 cannot"), "{said}");
-    let output = listed("http://127.84.7.10:1");
+    let output = listed(&format!("http://{}:1", subnet::address()));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("S3 cannot list"), "{said}");
 }

@@ -17,7 +17,7 @@ fn assert_joined(lab: &Lab, servers: usize, nodes: usize) {
 
 #[test]
 fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
-    let lab = Lab::new("78.1", 3, 2);
+    let lab = Lab::new(3, 2);
     let first = lab.up(&[]);
     assert!(first.lines().count() <= 40, "{first}");
     for part in [
@@ -66,7 +66,7 @@ fn drift_is_told_to_cron(lab: &Lab) {
 
 #[test]
 fn a_check_touches_nothing() {
-    let lab = Lab::new("78.4", 1, 0);
+    let lab = Lab::new(1, 0);
     let output = lab.run(["up", "-i", lab.inventory_path(), "--check", "--diff"]);
     assert_eq!(output.status.code(), Some(7), "{}", shown(&output));
     assert!(lab.status().is_none());
@@ -76,7 +76,7 @@ fn a_check_touches_nothing() {
 
 #[test]
 fn servers_that_listen_elsewhere_are_found_there() {
-    let lab = Lab::new("78.8", 1, 1);
+    let lab = Lab::new(1, 1);
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let servers = "    servers:\n";
     assert!(text.contains(servers), "{text}");
@@ -90,7 +90,7 @@ fn servers_that_listen_elsewhere_are_found_there() {
 
 #[test]
 fn one_server_of_fresh_ones_can_be_brought_up_first() {
-    let lab = Lab::new("78.9", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&["--limit", "server1"]);
     assert_joined(&lab, 1, 1);
     lab.up(&[]);

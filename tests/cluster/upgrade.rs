@@ -76,7 +76,7 @@ fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
 
 #[test]
 fn versions_live_side_by_side_and_one_follows_the_other() {
-    let lab = Lab::new("92.1", 3, 1);
+    let lab = Lab::new(3, 1);
     lab.up(&[]);
     versions(&lab, 3, 4);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-upgrade");
@@ -126,7 +126,7 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
 
 #[test]
 fn a_binary_that_does_not_come_up_is_taken_back() {
-    let lab = Lab::new("92.2", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     versions(&lab, 3, 3);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-failure");
@@ -147,7 +147,7 @@ fn a_binary_that_does_not_come_up_is_taken_back() {
 
 #[test]
 fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
-    let lab = Lab::new("224.1", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.up(&[]);
     // A killed upgrade left these, and `up` has brought the node back since.
     write(&binary(&lab, "server1", ".previous"), b"#!/bin/sh\nexit 1\n");
@@ -164,7 +164,7 @@ fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
 #[test]
 fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let mut random = Random::new();
-    let lab = Lab::new("92.3", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     versions(&lab, 3, 3);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-kills");
@@ -209,7 +209,7 @@ fn a_cluster_of_an_earlier_release_is_upgraded_under_load() {
         eprintln!("SKIPPED: K3SUP_TEST_EARLIER names no program of an earlier release");
         return;
     };
-    let lab = Lab::new("92.9", 3, 1);
+    let lab = Lab::new(3, 1);
     let up =
         lab.command_of(&earlier, ["up", "-i", lab.inventory_path(), "--yes"]).output().unwrap();
     assert!(up.status.success(), "{}", shown(&up));

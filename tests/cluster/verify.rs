@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 
 #[test]
 fn the_drill_measures_loses_nothing_and_puts_all_back() {
-    let lab = Lab::new("85.4", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "1"];
     let check = lab.run([&args[..], &["--check"]].concat());

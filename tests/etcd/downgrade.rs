@@ -32,10 +32,10 @@ fn is_late(answer: &Result<String, (Code, String)>) -> bool {
 
 #[tokio::test]
 async fn the_same_is_answered_and_refused() {
-    let Some(real) = Etcd::start("127.101.0.1") else { return };
+    let Some(real) = Etcd::start() else { return };
     let real = real_ready(real).await;
     // So patient that what comes too late is always etcd's.
-    let ours = Alone::start_with("127.101.0.2", &SLOW_ELECTIONS);
+    let ours = Alone::start_with(&SLOW_ELECTIONS);
     let (real_client, own_client) =
         (real.client(), connect(std::slice::from_ref(&ours.url), None).unwrap());
     let versions = [
@@ -111,7 +111,7 @@ async fn real_ready(real: Etcd) -> Etcd {
 
 #[tokio::test]
 async fn all_members_know_of_it_also_after_they_were_killed() {
-    let trio = Trio::new("101.1");
+    let trio = Trio::new();
     let all = [1, 2, 3];
     let mut members: Vec<_> = all.iter().map(|member| trio.start(*member, &all, &[])).collect();
     members.iter_mut().for_each(support::member::Member::ready);

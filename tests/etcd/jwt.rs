@@ -2,6 +2,7 @@
 //! tokens, and both refuse the same ones in the same words.
 
 use crate::support;
+use crate::support::subnet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -57,14 +58,14 @@ impl Side {
         side
     }
 
-    async fn ours(address: &str, flag: &str) -> Self {
-        let ours = Alone::start_with(address, &[flag]);
+    async fn ours(flag: &str) -> Self {
+        let ours = Alone::start_with(&[flag]);
         Self::new(ours.url.clone(), Some(ours), None).await
     }
 
-    async fn real(address: &str, flag: &str) -> Option<Self> {
+    async fn real(flag: &str) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let real = Etcd::start_with(dir, address, &[flag])?;
+        let real = Etcd::start_with(dir, &subnet::address(), &[flag])?;
         Some(Self::new(real.url.clone(), None, Some(real)).await)
     }
 
@@ -132,20 +133,16 @@ fn invalid() -> (Code, String) {
 
 #[tokio::test]
 async fn each_believes_the_tokens_of_the_other() {
-    for (number, (method, private, public)) in [
+    for (method, private, public) in [
         ("RS256", "rsa.key", Some("rsa.pub")),
         ("PS384", "rsa-other.key", None),
         ("ES256", "p256.key", Some("p256.pub")),
         ("ES512", "p521.key", None),
         ("HS512", "hmac.secret", None),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ] {
         let flag = flag(method, Some(private), public);
-        let address = |host: u8| format!("127.104.{number}.{host}");
-        let Some(real) = Side::real(&address(1), &flag).await else { return };
-        let ours = Side::ours(&address(2), &flag).await;
+        let Some(real) = Side::real(&flag).await else { return };
+        let ours = Side::ours(&flag).await;
         for (maker, other) in [(&ours, &real), (&real, &ours)] {
             for name in ["u", "root"] {
                 let token = maker.login(name, "p").await.unwrap();
@@ -161,9 +158,9 @@ async fn each_believes_the_tokens_of_the_other() {
 #[tokio::test]
 async fn both_refuse_the_same_tokens_in_the_same_words() {
     let given = flag("RS256", Some("rsa.key"), Some("rsa.pub"));
-    let Some(real) = Side::real("127.97.0.1", &given).await else { return };
-    let ours = Side::ours("127.97.0.2", &given).await;
-    let stranger = Side::ours("127.97.0.3", &flag("RS256", Some("rsa-other.key"), None)).await;
+    let Some(real) = Side::real(&given).await else { return };
+    let ours = Side::ours(&given).await;
+    let stranger = Side::ours(&flag("RS256", Some("rsa-other.key"), None)).await;
     let (good, other) =
         (real.login("u", "p").await.unwrap(), ours.login("root", "p").await.unwrap());
     let (body, signature) = good.rsplit_once('.').unwrap();
@@ -204,8 +201,8 @@ async fn both_refuse_the_same_tokens_in_the_same_words() {
 #[tokio::test]
 async fn both_refuse_a_token_past_its_end() {
     let given = flag_for(SHORT, "RS256", Some("rsa.key"), Some("rsa.pub"));
-    let Some(real) = Side::real("127.97.0.4", &given).await else { return };
-    let ours = Side::ours("127.97.0.5", &given).await;
+    let Some(real) = Side::real(&given).await else { return };
+    let ours = Side::ours(&given).await;
     let fresh = [ours.login("root", "p").await.unwrap(), real.login("root", "p").await.unwrap()];
     tokio::time::sleep(SHORT + Duration::from_secs(1)).await;
     for ended in &fresh {
@@ -219,9 +216,9 @@ async fn both_refuse_a_token_past_its_end() {
 async fn with_a_public_key_alone_tokens_are_checked_and_none_is_made() {
     let both = flag("ES384", Some("p384.key"), None);
     let checks = flag("ES384", None, Some("p384.pub"));
-    let Some(real) = Side::real("127.98.0.1", &checks).await else { return };
-    let ours = Side::ours("127.98.0.2", &checks).await;
-    let maker = Side::ours("127.98.0.3", &both).await;
+    let Some(real) = Side::real(&checks).await else { return };
+    let ours = Side::ours(&checks).await;
+    let maker = Side::ours(&both).await;
     let token = maker.login("u", "p").await.unwrap();
     assert_eq!(ours.judge(&token).await, real.judge(&token).await);
     ours.put(&token, "u").await.unwrap();
@@ -236,7 +233,7 @@ async fn with_a_public_key_alone_tokens_are_checked_and_none_is_made() {
 fn options_that_cannot_be_meant_are_refused_at_the_start() {
     let rsa = format!("pub-key={},priv-key={}", key("rsa.pub"), key("rsa.key"));
     let gone = format!("jwt,sign-method=RS256,priv-key={}", key("gone.key"));
-    for (number, (value, text)) in [
+    for (value, text) in [
         ("jwt,sign-method=RS256".to_owned(), "auth: missing key data"),
         ("jwt,sign-method=HS256".to_owned(), "auth: missing key data"),
         (format!("jwt,{rsa}"), "auth: invalid auth options"),
@@ -245,17 +242,14 @@ fn options_that_cannot_be_meant_are_refused_at_the_start() {
         (gone, "auth: invalid auth options"),
         ("tokens".to_owned(), "auth: invalid auth options"),
         ("jwt,sign-method".to_owned(), "auth: invalid auth options"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let flag = format!("--auth-token={value}");
         let own = Member::start(support::BINARY.as_ref(), directory.path(), &["etcd", &flag], &[]);
         let said = own.ended();
         assert!(said.contains(&format!("--auth-token: {text}")) || said.contains(text), "{said}");
         let Some(etcd) = server() else { continue };
-        let url = format!("http://127.99.{number}.1:0");
+        let url = format!("http://{}:0", subnet::address());
         let output = Command::new(etcd)
             .args([&flag, "--listen-peer-urls", &url, "--listen-client-urls", &url])
             .args(["--advertise-client-urls", &url, "--data-dir", "real"])

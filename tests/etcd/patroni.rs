@@ -245,14 +245,15 @@ fn leader(trio: &Trio) -> usize {
 #[test]
 fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     let Some(python) = patroni() else { return };
-    let trio = Trio::new("99.1");
+    let trio = Trio::new();
     let all = [1, 2, 3];
     let mut members = trio.begin(&all, &[]);
     let endpoints: Vec<String> = all.iter().map(|member| trio.endpoint(*member, 2379)).collect();
     let endpoints = endpoints.join(",");
     let home = tempfile::tempdir().unwrap();
-    let mut a = Node::new("a", "127.99.1.11", home.path(), &python, &endpoints);
-    let mut b = Node::new("b", "127.99.1.12", home.path(), &python, &endpoints);
+    let [address_a, address_b] = [11, 12].map(|host| format!("{}.{host}", trio.net));
+    let mut a = Node::new("a", &address_a, home.path(), &python, &endpoints);
+    let mut b = Node::new("b", &address_b, home.path(), &python, &endpoints);
     a.start();
     a.becomes("primary");
     b.start();

@@ -5,6 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::member::Member;
 use crate::support::store::{Store, insist};
+use crate::support::subnet;
 use crate::support::three_members::Trio;
 use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
@@ -38,7 +39,7 @@ fn each_has(trio: &Trio, members: &[usize], key: &str) {
 
 #[test]
 fn three_members_begin_survive_and_come_back() {
-    let trio = Trio::new("95.1");
+    let trio = Trio::new();
     let all = [1, 2, 3];
     let mut members: Vec<Member> =
         all.iter().map(|member| trio.start(*member, &all, &[])).collect();
@@ -99,7 +100,7 @@ fn three_members_begin_survive_and_come_back() {
 
 #[test]
 fn one_member_grows_and_one_that_is_removed_ends() {
-    let trio = Trio::new("95.2");
+    let trio = Trio::new();
     let mut first = trio.start(1, &[1], &[]);
     first.ready();
     let store = trio.store(&[1]);
@@ -123,7 +124,7 @@ fn one_member_grows_and_one_that_is_removed_ends() {
 
 #[test]
 fn the_last_of_three_is_forced_to_be_alone() {
-    let trio = Trio::new("95.3");
+    let trio = Trio::new();
     let all = [1, 2, 3];
     let mut members: Vec<Member> =
         all.iter().map(|member| trio.start(*member, &all, &[])).collect();
@@ -215,13 +216,13 @@ fn names_no_leader(trio: &Trio, member: usize) {
     assert!(status == 200 && served.contains("YmVmb3Jl"), "{status} {served}");
     let renewal = ask(&format!("{url}/v3/lease/keepalive"), &[], Some(r#"{"ID":"1"}"#)).1;
     assert!(renewal.contains("etcdserver: no leader"), "{renewal}");
-    let added = trio.store(&[member]).member_add("http://127.95.8.9:2380").unwrap_err();
+    let added = trio.store(&[member]).member_add(&trio.url(9, 2380)).unwrap_err();
     assert_eq!(added.message(), "etcdserver: unhealthy cluster");
 }
 
 #[test]
 fn without_a_quorum_nobody_is_named_as_leader() {
-    let trio = Trio::new("95.8");
+    let trio = Trio::new();
     let all = [1, 2, 3];
     let mut members = trio.begin(&all, &[]);
     let store = trio.store(&all);
@@ -271,15 +272,18 @@ fn a_binary_that_is_called_etcd_is_one() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = directory.path().join("etcd");
     std::os::unix::fs::symlink(BINARY, &etcd).unwrap();
-    let (client, peer) = ("http://127.95.4.1:2379", "http://127.95.4.1:2380");
+    let address = subnet::address();
+    let urls = [2379, 2380, 2381].map(|port| format!("http://{address}:{port}"));
+    let [client, peer, metrics] = urls.each_ref().map(String::as_str);
+    let initial = format!("solo={peer}");
     let variables = [
         ("ETCD_NAME", "solo"),
         ("ETCD_LISTEN_CLIENT_URLS", client),
         ("ETCD_ADVERTISE_CLIENT_URLS", client),
         ("ETCD_LISTEN_PEER_URLS", peer),
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", peer),
-        ("ETCD_INITIAL_CLUSTER", "solo=http://127.95.4.1:2380"),
-        ("ETCD_LISTEN_METRICS_URLS", "http://127.95.4.1:2381"),
+        ("ETCD_INITIAL_CLUSTER", &initial),
+        ("ETCD_LISTEN_METRICS_URLS", metrics),
         ("ETCD_AUTO_COMPACTION_RETENTION", "2s"),
     ];
     let mut member = Member::start(&etcd, directory.path(), &[], &variables);
@@ -296,8 +300,8 @@ fn a_binary_that_is_called_etcd_is_one() {
         let output = Command::new("curl").args(["-sS", url]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    assert!(get("http://127.95.4.1:2381/metrics").contains("etcd_server_has_leader 1"));
-    assert!(get("http://127.95.4.1:2381/health").contains(r#""health":"true""#));
+    assert!(get(&format!("{metrics}/metrics")).contains("etcd_server_has_leader 1"));
+    assert!(get(&format!("{metrics}/health")).contains(r#""health":"true""#));
 
     let version = Command::new(&etcd).arg("--version").output().unwrap();
     assert!(shown(&version).contains("etcd Version: 3.6."), "{}", shown(&version));
@@ -310,7 +314,8 @@ fn clients_and_peers_show_certificates() {
     let text = |name: &str| path(name).to_str().unwrap().to_owned();
     let ca = Authority::create("test").unwrap();
     std::fs::write(path("ca.crt"), ca.certificate()).unwrap();
-    for (name, host) in [("one", "127.95.5.1"), ("two", "127.95.5.2"), ("client", "somebody")] {
+    let (first, second) = (subnet::address(), subnet::address());
+    for (name, host) in [("one", first.as_str()), ("two", &second), ("client", "somebody")] {
         let pair = ca
             .issue(&Leaf {
                 common_name: name.to_owned(),
@@ -327,7 +332,7 @@ fn clients_and_peers_show_certificates() {
             "name: {name}\ndata-dir: {name}.data\n\
              listen-client-urls: https://{host}:2379\nadvertise-client-urls: https://{host}:2379\n\
              listen-peer-urls: https://{host}:2380\ninitial-advertise-peer-urls: https://{host}:2380\n\
-             initial-cluster: one=https://127.95.5.1:2380,two=https://127.95.5.2:2380\n\
+             initial-cluster: one=https://{first}:2380,two=https://{second}:2380\n\
              client-transport-security:\n  cert-file: {name}.crt\n  key-file: {name}.key\n  \
              trusted-ca-file: ca.crt\n  client-cert-auth: true\n\
              peer-transport-security:\n  cert-file: {name}.crt\n  key-file: {name}.key\n  \
@@ -338,11 +343,11 @@ fn clients_and_peers_show_certificates() {
         let arguments = ["etcd", "--config-file", file.to_str().unwrap()];
         Member::start(BINARY.as_ref(), directory.path(), &arguments, &[])
     };
-    let mut one = start("one", "127.95.5.1", "one,two");
-    let mut two = start("two", "127.95.5.2", "one,two");
+    let mut one = start("one", &first, "one,two");
+    let mut two = start("two", &second, "one,two");
     one.ready();
     two.ready();
-    let urls = ["https://127.95.5.1:2379".to_owned(), "https://127.95.5.2:2379".to_owned()];
+    let urls = [format!("https://{first}:2379"), format!("https://{second}:2379")];
     let files =
         |ca: &str| TlsFiles { ca: path(ca), cert: path("client.crt"), key: path("client.key") };
     let store = Store::with(&urls, &files("ca.crt"));
@@ -351,7 +356,7 @@ fn clients_and_peers_show_certificates() {
     let curl = |more: &[&str]| {
         let mut command = Command::new("curl");
         command.args(["-sS", "--cacert", &text("ca.crt")]).args(more);
-        command.arg("https://127.95.5.1:2379/version").output().unwrap()
+        command.arg(format!("https://{first}:2379/version")).output().unwrap()
     };
     assert!(!curl(&[]).status.success(), "somebody without a certificate gets in");
     let output = curl(&["--cert", &text("client.crt"), "--key", &text("client.key")]);
@@ -359,7 +364,7 @@ fn clients_and_peers_show_certificates() {
 
     // A peer whose name is not allowed is refused, and so cannot vote.
     two.kill();
-    let mut two = start("two", "127.95.5.2", "nobody");
+    let mut two = start("two", &second, "nobody");
     wait_for("a refusal", || two.log().contains("refused a peer").then_some(()));
     two.kill();
 }
@@ -367,7 +372,10 @@ fn clients_and_peers_show_certificates() {
 #[test]
 fn certificates_are_made_when_there_are_none() {
     let directory = tempfile::tempdir().unwrap();
-    let (client, peer) = ("https://127.95.6.1:2379", "https://127.95.6.1:2380");
+    let address = subnet::address();
+    let urls = [2379, 2380].map(|port| format!("https://{address}:{port}"));
+    let [client, peer] = urls.each_ref().map(String::as_str);
+    let initial = format!("auto={peer}");
     let arguments = [
         "etcd",
         "-name=auto",
@@ -382,13 +390,13 @@ fn certificates_are_made_when_there_are_none() {
         "-initial-advertise-peer-urls",
         peer,
         "-initial-cluster",
-        "auto=https://127.95.6.1:2380",
+        &initial,
     ];
     let mut member = Member::start(BINARY.as_ref(), directory.path(), &arguments, &[]);
     member.ready();
     let cert = directory.path().join("auto.etcd/fixtures/client/cert.pem");
     let output = Command::new("curl")
-        .args(["-sS", "--cacert", cert.to_str().unwrap(), "https://127.95.6.1:2379/health"])
+        .args(["-sS", "--cacert", cert.to_str().unwrap(), &format!("{client}/health")])
         .output()
         .unwrap();
     assert!(shown(&output).contains(r#""health":"true""#), "{}", shown(&output));
@@ -412,12 +420,13 @@ fn what_is_wrong_is_said_before_anything_is_touched() {
 
     std::fs::create_dir_all(here.join("default.etcd/member/snap")).unwrap();
     std::fs::write(here.join("default.etcd/member/snap/db"), "bolt").unwrap();
+    let address = subnet::address();
     let output = run(
         here,
         &[
-            "--listen-client-urls=http://127.95.7.1:2379",
-            "--advertise-client-urls=http://127.95.7.1:2379",
-            "--listen-peer-urls=http://127.95.7.1:2380",
+            &format!("--listen-client-urls=http://{address}:2379"),
+            &format!("--advertise-client-urls=http://{address}:2379"),
+            &format!("--listen-peer-urls=http://{address}:2380"),
         ],
     );
     assert_eq!(output.status.code(), Some(6), "{}", shown(&output));

@@ -78,7 +78,7 @@ fn check(all: &Store, acknowledged: &Acknowledged, newest: &AtomicI64) {
 #[test]
 fn no_acknowledged_write_is_lost_when_all_servers_are_killed() {
     let mut random = Random::new();
-    let lab = Lab::new("81.1", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let all = Store::of(&lab, &[1, 2, 3]);
     let (acknowledged, newest) = (Acknowledged::default(), AtomicI64::new(0));

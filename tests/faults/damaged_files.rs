@@ -84,7 +84,7 @@ fn make(dir: &Path) {
         state.apply(index, 1, Write::Put(put)).unwrap();
     }
     snapfile::write(&dir.join("snapshot"), 7, std::sync::Arc::new(state).export()).unwrap();
-    let member = Alone::start("127.75.2.1");
+    let member = Alone::start();
     let store = Store::plain(std::slice::from_ref(&member.url));
     for key in 0..50 {
         store.put(&format!("key/{key}"), &"v".repeat(500)).unwrap();

@@ -84,7 +84,7 @@ fn check(lab: &Lab, cluster: Option<&str>, expected: &BTreeMap<String, String>) 
 
 #[test]
 fn up_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
-    let lab = &Lab::new("82.1", SERVERS, AGENTS);
+    let lab = &Lab::new(SERVERS, AGENTS);
     let mut random = Random::new();
     let started = Instant::now();
     lab.up(&[]);

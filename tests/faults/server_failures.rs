@@ -126,7 +126,7 @@ fn process(lab: &Lab, number: usize) -> rustix::process::Pid {
 
 #[test]
 fn one_killed_server_is_not_missed() {
-    let lab = Lab::new("80.1", 3, 2);
+    let lab = Lab::new(3, 2);
     lab.up(&[]);
     endpoints_answer(&lab);
     // The leader, and then one that does not lead.
@@ -153,7 +153,7 @@ fn one_killed_server_is_not_missed() {
 
 #[test]
 fn without_a_quorum_nothing_is_written_and_nothing_lost() {
-    let lab = Lab::new("80.2", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     // Once a follower is left over, once the leader.
     for round in ["follower", "leader"] {
@@ -189,7 +189,7 @@ fn without_a_quorum_nothing_is_written_and_nothing_lost() {
 
 #[test]
 fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
-    let lab = Lab::new("80.3", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let store = Store::of(&lab, &[1, 2, 3]);
     // Under a running host, after a power cut, and not only the first of the inventory.
@@ -220,7 +220,7 @@ fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
 
 #[test]
 fn servers_that_are_all_down_are_started_together() {
-    let lab = Lab::new("80.4", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     let store = Store::of(&lab, &[1, 2, 3]);
     for (verb, enabled) in [("stop", false), ("kill", false), ("kill", true)] {
@@ -247,7 +247,7 @@ fn servers_that_are_all_down_are_started_together() {
 
 #[test]
 fn a_frozen_leader_neither_loses_writes_nor_splits_the_cluster() {
-    let lab = Lab::new("80.5", 3, 2);
+    let lab = Lab::new(3, 2);
     lab.up(&[]);
     let frozen = leader(&lab);
     let all = Store::of(&lab, &[1, 2, 3]);

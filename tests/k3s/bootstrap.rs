@@ -41,7 +41,7 @@ fn kill_and_wipe(lab: &Lab, host: &str, directories: &[&str]) {
 fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     let vars = "    tls_san: [api.example.com]\n    config: {flannel-backend: none, node-label: [zone=a]}\n    \
                 dedicated_control_plane: true\n    k3s_registries: {mirrors: {docker.io: {endpoint: [https://r]}}}\n";
-    let Some(lab) = lab("88.1", 3, 1, vars) else { return };
+    let Some(lab) = lab(3, 1, vars) else { return };
     lab.refused("up", &["--check", "--diff"], 7);
     lab.up(&[]);
     let nodes = lab.ok(["nodes", "-i", lab.inventory_path()]);
@@ -100,7 +100,7 @@ fn private_and_complete(lab: &Lab) {
 
 #[test]
 fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
-    let Some(lab) = lab("88.2", 3, 1, "") else { return };
+    let Some(lab) = lab(3, 1, "") else { return };
     lab.up(&[]);
     let before = members(&lab);
     kill_and_wipe(&lab, "server1", &["var/lib/rancher", "etc", "usr"]);
@@ -122,7 +122,7 @@ fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
 
 #[test]
 fn all_servers_that_are_down_with_data_start_together() {
-    let Some(lab) = lab("88.3", 3, 0, "") else { return };
+    let Some(lab) = lab(3, 0, "") else { return };
     lab.up(&[]);
     for host in ["server1", "server2", "server3"] {
         lab.lab("kill", host);
@@ -134,7 +134,7 @@ fn all_servers_that_are_down_with_data_start_together() {
 
 #[test]
 fn a_failed_join_is_diagnosed_from_the_log() {
-    let Some(lab) = lab("88.4", 1, 0, "") else { return };
+    let Some(lab) = lab(1, 0, "") else { return };
     lab.up(&[]);
     // A second server with another person's token.
     add_servers(&lab, &[2]);
@@ -154,7 +154,7 @@ fn a_failed_join_is_diagnosed_from_the_log() {
 
 #[test]
 fn what_cannot_work_is_refused_before_a_host_is_touched() {
-    let Some(lab) = lab("88.5", 1, 0, "") else { return };
+    let Some(lab) = lab(1, 0, "") else { return };
     for (line, code, expected) in [
         ("    config: {cluster-init: true}\n", 5, "no second cluster"),
         ("    datastore_endpoint: etcd\n", 5, "must be like postgres://"),
@@ -178,7 +178,7 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
 
 #[test]
 fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
-    let Some(lab) = lab("88.11", 2, 0, "") else { return };
+    let Some(lab) = lab(2, 0, "") else { return };
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let other = "server1: {config: {cluster-cidr: 10.50.0.0/16}, ";
     std::fs::write(&lab.inventory, text.replacen("server1: {", other, 1)).unwrap();
@@ -204,7 +204,7 @@ fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
 
 #[test]
 fn a_single_server_on_sqlite_becomes_three_with_etcd() {
-    let Some(lab) = lab("88.6", 1, 0, "") else { return };
+    let Some(lab) = lab(1, 0, "") else { return };
     lab.up(&[]);
     // As if it had been started alone, without a word of other servers.
     lab.lab("stop", "server1");
@@ -254,7 +254,7 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
 #[test]
 fn an_external_datastore_has_no_founder_and_no_members() {
     let vars = "    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n";
-    let Some(lab) = lab("88.7", 2, 1, vars) else { return };
+    let Some(lab) = lab(2, 1, vars) else { return };
     lab.up(&[]);
     assert_eq!(state(&lab)["founded"], 1);
     assert_eq!(members(&lab).len(), 0);
@@ -278,7 +278,7 @@ fn images(lab: &Lab) -> Vec<u8> {
 
 #[test]
 fn the_kubeconfig_is_fetched_and_merged() {
-    let Some(lab) = lab("88.8", 1, 0, "    api_endpoint: api.example.com\n") else { return };
+    let Some(lab) = lab(1, 0, "    api_endpoint: api.example.com\n") else { return };
     let images = images(&lab);
     lab.up(&[]);
     let pushed = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/images/images.tar");
@@ -300,7 +300,7 @@ fn the_kubeconfig_is_fetched_and_merged() {
 
 #[test]
 fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
-    let Some(lab) = lab("88.9", 3, 1, "") else { return };
+    let Some(lab) = lab(3, 1, "") else { return };
     lab.up(&[]);
     lab.ok(["reset", "-i", lab.inventory_path(), "--yes", "--limit", "agent1,server3"]);
     for host in ["server1", "server2", "server3"] {
@@ -330,7 +330,7 @@ fn a_real_k3s_comes_up() {
         eprintln!("SKIPPED: K3SUP_TEST_K3S does not name a K3s binary");
         return;
     };
-    let lab = Lab::new("88.10", 1, 0);
+    let lab = Lab::new(1, 0);
     let binary = binary.to_string_lossy();
     lab.say(&format!(
         "    distribution: k3s\n    k3s_binary: {binary}\n    config: {{disable-agent: true}}\n"

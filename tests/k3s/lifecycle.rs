@@ -16,8 +16,8 @@ struct FakeCluster {
 }
 
 impl FakeCluster {
-    fn new(net: &str) -> Option<Self> {
-        let hosts = Others::new(net, 3, 1)?;
+    fn new() -> Option<Self> {
+        let hosts = Others::new(3, 1)?;
         Some(Self {
             inventory: hosts.lab.inventory.clone(),
             hosts,
@@ -80,14 +80,14 @@ impl Hosts for FakeCluster {
 
 #[test]
 fn a_cluster_made_by_up() {
-    let Some(mut cluster) = FakeCluster::new("236.1") else { return };
+    let Some(mut cluster) = FakeCluster::new() else { return };
     ok(&cluster, &["up", "--yes"]);
     k3s_lifecycle::run(&mut cluster);
 }
 
 #[test]
 fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
-    let Some(mut cluster) = FakeCluster::new("236.2") else { return };
+    let Some(mut cluster) = FakeCluster::new() else { return };
     cluster.data_dir = "data/k3s";
     let lab = &cluster.hosts.lab;
     let url = format!("https://{}.111:6443", lab.net);
@@ -114,7 +114,7 @@ fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
 
 #[test]
 fn a_cluster_with_its_server_url_in_the_configuration_file() {
-    let Some(cluster) = FakeCluster::new("236.3") else { return };
+    let Some(cluster) = FakeCluster::new() else { return };
     install_as_k3s_ansible(&cluster.hosts);
     cluster.adopt_and_run();
 }

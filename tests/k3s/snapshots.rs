@@ -7,14 +7,15 @@ use serde_json::Value;
 
 use crate::support::bucket::{Manner, Service};
 use crate::support::k3s::{self, Release};
+use crate::support::subnet;
 use crate::support::{Lab, shown};
 
 /// A release that prunes S3 on every save, and keeps five there unless it is told otherwise.
 const PRUNES_ON_SAVE: &str = "v1.33.5+k3s1";
 
 /// Returns a lab of this K3s version, with more variables.
-fn lab(net: &str, servers: usize, version: &str, vars: &str) -> Option<Lab> {
-    let lab = k3s::lab(net, servers, 0, vars)?;
+fn lab(servers: usize, version: &str, vars: &str) -> Option<Lab> {
+    let lab = k3s::lab(servers, 0, vars)?;
     let binary = Release::of(version).write(&lab.dir.path().join("fake-k3s"));
     lab.replace_in_inventory(k3s::fake(), &binary);
     Some(lab)
@@ -28,8 +29,8 @@ fn with_s3(endpoint: &str, more: &str) -> String {
     )
 }
 
-fn bucket(net: &str) -> Service {
-    Service::start(&format!("127.{net}.100"), Manner::default())
+fn bucket() -> Service {
+    Service::start(Manner::default())
 }
 
 /// Puts `count` old snapshots of server1 into the bucket.
@@ -61,8 +62,8 @@ fn drop_in(lab: &Lab) -> String {
 
 #[test]
 fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
-    let s3 = bucket("212.1");
-    let Some(lab) = lab("212.1", 1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
+    let s3 = bucket();
+    let Some(lab) = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
     assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
@@ -73,8 +74,8 @@ fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
 
 #[test]
 fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
-    let s3 = bucket("212.2");
-    let Some(lab) = lab("212.2", 1, PRUNES_ON_SAVE, &with_s3(&s3.endpoint, "")) else { return };
+    let s3 = bucket();
+    let Some(lab) = lab(1, PRUNES_ON_SAVE, &with_s3(&s3.endpoint, "")) else { return };
     lab.up(&[]);
     assert!(drop_in(&lab).contains("etcd-s3-retention: 8\n"), "{}", drop_in(&lab));
     fill(&s3, "on-demand", 9);
@@ -87,9 +88,9 @@ fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
 
 #[test]
 fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
-    let s3 = bucket("212.3");
+    let s3 = bucket();
     let vars = with_s3(&s3.endpoint, ", config_secret: k3s-s3");
-    let Some(lab) = lab("212.3", 1, PRUNES_ON_SAVE, &vars) else { return };
+    let Some(lab) = lab(1, PRUNES_ON_SAVE, &vars) else { return };
     lab.up(&[]);
     // Next to the Secret's name, the setting would make this release ignore the Secret.
     assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
@@ -104,8 +105,8 @@ fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
 
 #[test]
 fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
-    let vars = with_s3("127.212.4.100:9000", ", timeout: 1s");
-    let Some(lab) = lab("212.4", 1, k3s::VERSION, &vars) else { return };
+    let vars = with_s3(&format!("{}:9000", subnet::address()), ", timeout: 1s");
+    let Some(lab) = lab(1, k3s::VERSION, &vars) else { return };
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
     assert!(is_local(&lab, "server1", &name));
@@ -114,7 +115,7 @@ fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
 
 #[test]
 fn releases_that_follow_the_server_setting_save_on_the_right_host() {
-    let Some(lab) = lab("212.5", 3, "v1.30.2+k3s1", "") else { return };
+    let Some(lab) = lab(3, "v1.30.2+k3s1", "") else { return };
     lab.up(&[]);
     let (name, _) = save(&lab, &["--on", "server2"]);
     assert!(name.starts_with("on-demand-server2-") && is_local(&lab, "server2", &name), "{name}");
@@ -122,7 +123,7 @@ fn releases_that_follow_the_server_setting_save_on_the_right_host() {
 
 #[test]
 fn the_port_and_directory_come_from_the_installed_settings() {
-    let Some(lab) = lab("212.6", 1, k3s::VERSION, "") else { return };
+    let Some(lab) = lab(1, k3s::VERSION, "") else { return };
     lab.up(&[]);
     let directory = lab.host_dir("server1").join("backups");
     let settings = format!("https-listen-port: 7443\netcd-snapshot-dir: {}\n", directory.display());
@@ -134,8 +135,8 @@ fn the_port_and_directory_come_from_the_installed_settings() {
 
 #[test]
 fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
-    let s3 = bucket("212.7");
-    let Some(lab) = lab("212.7", 1, "v1.21.3+k3s1", &with_s3(&s3.endpoint, "")) else { return };
+    let s3 = bucket();
+    let Some(lab) = lab(1, "v1.21.3+k3s1", &with_s3(&s3.endpoint, "")) else { return };
     lab.up(&[]);
     assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
     let (name, warnings) = save(&lab, &[]);
@@ -147,8 +148,8 @@ fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
 
 #[test]
 fn status_and_doctor_report_the_age_of_the_newest_snapshot() {
-    let s3 = bucket("212.8");
-    let Some(lab) = lab("212.8", 1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
+    let s3 = bucket();
+    let Some(lab) = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
     lab.up(&[]);
     let finding = || {
         let output = lab.run(["doctor", "-i", lab.inventory_path(), "--output", "json"]);

@@ -56,8 +56,8 @@ type Answer = (u16, Vec<(&'static str, String)>, Vec<u8>);
 
 impl Service {
     /// Starts one on a loopback address.
-    pub fn start(address: &str, manner: Manner) -> Self {
-        let listener = TcpListener::bind(format!("{address}:0")).unwrap();
+    pub fn start(manner: Manner) -> Self {
+        let listener = TcpListener::bind((super::subnet::address(), 0)).unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let held = Arc::new(Mutex::new(Held { silent: manner.silent, ..Held::default() }));
         let shared = Arc::clone(&held);

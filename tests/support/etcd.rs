@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use k3sup_rs::rpc::client::{Client, connect};
 
-use super::wait_for;
+use super::{subnet, wait_for};
 
 /// The flag of every `etcdctl` here: a machine that stands still for seconds is no failure. The variable
 /// of this name counts for few of etcd's commands.
@@ -53,11 +53,11 @@ pub struct Etcd {
 
 impl Etcd {
     /// Starts one on a loopback address. `None`, and a word about it, when there is no etcd here.
-    pub fn start(address: &str) -> Option<Self> {
-        Self::start_in(tempfile::tempdir().expect("temporary directory"), address)
+    pub fn start() -> Option<Self> {
+        Self::start_in(tempfile::tempdir().expect("temporary directory"), &subnet::address())
     }
 
-    /// As [`Self::start`], with its data in `dir`.
+    /// As [`Self::start`], with its data in `dir` and at `address`.
     pub fn start_in(dir: tempfile::TempDir, address: &str) -> Option<Self> {
         Self::start_with(dir, address, &[])
     }

@@ -60,25 +60,19 @@ pub fn fake() -> &'static str {
 
 /// A lab whose hosts run the script, with more variables; `None`, and a word about it, without what the
 /// script needs.
-pub fn lab(net: &str, servers: usize, agents: usize, vars: &str) -> Option<Lab> {
+pub fn lab(servers: usize, agents: usize, vars: &str) -> Option<Lab> {
     if Command::new("/usr/bin/python3").arg("--version").output().is_err() {
         eprintln!("SKIPPED: the script that plays K3s needs /usr/bin/python3");
         return None;
     }
-    let lab = Lab::new(net, servers, agents);
+    let lab = Lab::new(servers, agents);
     lab.say(&format!("    distribution: k3s\n    k3s_binary: {}\n{vars}", fake()));
     Some(lab)
 }
 
 /// Returns a lab like [`lab`] whose hosts get this version of K3s.
-pub fn lab_of_version(
-    version: &str,
-    net: &str,
-    servers: usize,
-    agents: usize,
-    vars: &str,
-) -> Option<Lab> {
-    let lab = lab(net, servers, agents, vars)?;
+pub fn lab_of_version(version: &str, servers: usize, agents: usize, vars: &str) -> Option<Lab> {
+    let lab = lab(servers, agents, vars)?;
     let binary = Release::of(version).write(&lab.dir.path().join("release/k3s"));
     lab.replace_in_inventory(fake(), &binary);
     Some(lab)

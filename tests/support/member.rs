@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::wait_for;
+use super::{subnet, wait_for};
 
 /// A member's process; killed when dropped.
 pub struct Member {
@@ -87,12 +87,13 @@ pub struct Alone {
 
 impl Alone {
     /// Starts one and waits until it is ready.
-    pub fn start(address: &str) -> Self {
-        Self::start_with(address, &[])
+    pub fn start() -> Self {
+        Self::start_with(&[])
     }
 
     /// As [`Self::start`], with further flags.
-    pub fn start_with(address: &str, flags: &[&str]) -> Self {
+    pub fn start_with(flags: &[&str]) -> Self {
+        let address = subnet::address();
         let directory = tempfile::tempdir().expect("temporary directory");
         let (url, peer) = (format!("http://{address}:2379"), format!("http://{address}:2380"));
         let initial = format!("real={peer}");

@@ -25,6 +25,7 @@ pub mod seed;
 pub mod server;
 pub mod sshd;
 pub mod store;
+pub mod subnet;
 pub mod three_members;
 
 use std::ffi::OsStr;
@@ -55,12 +56,11 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A lab with `servers` and `agents` on `127.<net>.0/24`. Tests that run at the same time need
-    /// different `net`s.
-    pub fn new(net: &str, servers: usize, agents: usize) -> Self {
+    /// Creates a lab with `servers` and `agents` on a subnet of its own.
+    pub fn new(servers: usize, agents: usize) -> Self {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let name = format!("lab{}", net.replace('.', "-"));
-        let net = format!("127.{net}");
+        let net = subnet::allocate();
+        let name = format!("lab{}", net.trim_start_matches("127.").replace('.', "-"));
         let inventory = dir.path().join("inventory.yaml");
         std::fs::write(&inventory, inventory_text(&name, &net, servers, agents))
             .expect("inventory");

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use super::wait_for;
+use super::{subnet, wait_for};
 
 /// Port it listens on.
 const PORT: u16 = 9000;
@@ -22,16 +22,16 @@ pub struct S3 {
 impl S3 {
     /// Starts one on a loopback address. `None`, and a word about it, when there is no server here:
     /// `K3SUP_TEST_S3` names the program, else it is where `.ci/s3 target/s3` puts it.
-    pub fn start(address: &str) -> Option<Self> {
-        Self::start_with(address, &[])
+    pub fn start() -> Option<Self> {
+        Self::start_with(&[])
     }
 
     /// The same, where nobody's keys are right once the bucket is made.
-    pub fn start_guarded(address: &str) -> Option<Self> {
-        Self::start_with(address, &[("INITIAL_NO_AUTH_ACTION_COUNT", "1")])
+    pub fn start_guarded() -> Option<Self> {
+        Self::start_with(&[("INITIAL_NO_AUTH_ACTION_COUNT", "1")])
     }
 
-    fn start_with(address: &str, env: &[(&str, &str)]) -> Option<Self> {
+    fn start_with(env: &[(&str, &str)]) -> Option<Self> {
         let usual = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/s3/bin/moto_server");
         let program = std::env::var_os("K3SUP_TEST_S3").map_or(usual, PathBuf::from);
         if !program.is_file() {
@@ -40,15 +40,16 @@ impl S3 {
             );
             return None;
         }
+        let address = subnet::address();
         let child = Command::new(program)
-            .args(["-H", address, "-p", &PORT.to_string()])
+            .args(["-H", &address, "-p", &PORT.to_string()])
             .envs(env.iter().copied())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .expect("the S3 server starts");
-        let s3 = Self { child, address: address.to_owned(), bucket: "backups" };
+        let s3 = Self { child, address, bucket: "backups" };
         wait_for("the S3 server to make a bucket", || {
             let (status, _) = s3.ask("PUT", "/backups")?;
             (status == 200).then_some(())
@@ -123,7 +124,7 @@ s3.put_object_lock_configuration(Bucket='backups', ObjectLockConfiguration={
 impl Minio {
     /// Starts one on a loopback address with its files in `home`. `None`, and a word about it, when there is none
     /// here: `K3SUP_TEST_MINIO` names the program, else it is where `.ci/s3 target/s3` puts it.
-    pub fn start(address: &str, home: &std::path::Path) -> Option<Self> {
+    pub fn start(home: &std::path::Path) -> Option<Self> {
         let installed = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/s3");
         let usual = installed.join("minio/bin/minio");
         let program = std::env::var_os("K3SUP_TEST_MINIO").map_or(usual, PathBuf::from);
@@ -131,6 +132,7 @@ impl Minio {
             eprintln!("SKIPPED: no MinIO: run `.ci/s3 target/s3` where there is micromamba");
             return None;
         }
+        let address = subnet::address();
         let certs = home.join("certs");
         std::fs::create_dir(&certs).expect("a directory");
         let certificate = certs.join("public.crt");

@@ -1,25 +1,26 @@
 //! Stand-alone members of one cluster, on loopback addresses.
 
-use super::BINARY;
 use super::member::Member;
 use super::store::Store;
+use super::{BINARY, subnet};
 
-/// Members on `127.<net>.1` and so on, without TLS, each in a directory of its own.
+/// Members on `<net>.1` and so on, without TLS, each in a directory of its own.
 pub struct Trio {
     /// Where they keep their data: `m1` and so on.
     pub directory: tempfile::TempDir,
-    net: &'static str,
+    /// The first three octets of their addresses.
+    pub net: String,
     prefix: Vec<String>,
 }
 
 impl Trio {
     /// None is started yet.
-    pub fn new(net: &'static str) -> Self {
-        Self::under(net, Vec::new())
+    pub fn new() -> Self {
+        Self::under(subnet::allocate(), Vec::new())
     }
 
     /// The same, where a program and its arguments start each member.
-    pub fn under(net: &'static str, prefix: Vec<String>) -> Self {
+    pub fn under(net: String, prefix: Vec<String>) -> Self {
         Self { directory: tempfile::tempdir().expect("temporary directory"), net, prefix }
     }
 
@@ -30,7 +31,7 @@ impl Trio {
 
     /// The same as `host:port`.
     pub fn endpoint(&self, member: usize, port: u16) -> String {
-        format!("127.{}.{member}:{port}", self.net)
+        format!("{}.{member}:{port}", self.net)
     }
 
     /// These members with their peer URLs, as `--initial-cluster` takes them.

@@ -308,7 +308,7 @@ fn plays_log_in_and_work_as_the_users_that_they_name() {
         return;
     };
     first.may("WHO ALL=(ALL) NOPASSWD: ALL");
-    let lab = crate::support::Lab::new("78.44", 0, 0);
+    let lab = crate::support::Lab::new(0, 0);
     let inventory = format!(
         "web ansible_host=127.0.0.1 ansible_port={} ansible_private_key_file={} \
          ansible_ssh_common_args='-F none -o UserKnownHostsFile={}'\n",

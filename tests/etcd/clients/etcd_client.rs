@@ -39,7 +39,7 @@ impl Cluster {
     fn begin(members: &[usize]) -> Option<Self> {
         let shipped = shipped()?;
         let namespace = Namespace::new(HOSTS)?;
-        let trio = Trio::under("0.0", namespace.prefix(Path::new("/")));
+        let trio = Trio::under("127.0.0".to_owned(), namespace.prefix(Path::new("/")));
         // What the tests say they expect.
         let members = trio.begin(members, &["--auth-token-ttl=2"]);
         Some(Self { shipped, trio, namespace, _members: members })

@@ -37,14 +37,10 @@ fn python(clients: &Path, environment: &str, name: &str) -> Command {
 
 /// Runs what `command` makes of the client libraries against a cluster of one and one of three;
 /// `last` are arguments that come after the members.
-fn against_one_and_three(
-    nets: [&'static str; 2],
-    command: impl Fn(&Path) -> Command,
-    last: &[&str],
-) {
+fn against_one_and_three(command: impl Fn(&Path) -> Command, last: &[&str]) {
     let Some(clients) = clients() else { return };
-    for (net, members) in nets.into_iter().zip([&[1][..], &[1, 2, 3]]) {
-        let trio = Trio::new(net);
+    for members in [&[1][..], &[1, 2, 3]] {
+        let trio = Trio::new();
         let _members = trio.begin(members, &[]);
         let endpoints: Vec<String> =
             members.iter().map(|member| trio.endpoint(*member, 2379)).collect();
@@ -63,19 +59,19 @@ fn against_one_and_three(
 #[test]
 fn python_over_grpc() {
     let command = |clients: &Path| python(clients, "etcd3", "python_grpc.py");
-    against_one_and_three(["96.1", "96.2"], command, &["etcd3"]);
+    against_one_and_three(command, &["etcd3"]);
 }
 
 #[test]
 fn python_over_grpc_with_the_maintained_client() {
     let command = |clients: &Path| python(clients, "python", "python_grpc.py");
-    against_one_and_three(["96.3", "96.4"], command, &["pyetcd"]);
+    against_one_and_three(command, &["pyetcd"]);
 }
 
 #[test]
 fn python_over_json() {
     let command = |clients: &Path| python(clients, "python", "python_json.py");
-    against_one_and_three(["96.5", "96.6"], command, &[]);
+    against_one_and_three(command, &[]);
 }
 
 #[test]
@@ -85,5 +81,5 @@ fn node() {
         command.env("NODE_PATH", clients.join("node/node_modules")).arg(script("node.js"));
         command
     };
-    against_one_and_three(["96.7", "96.8"], command, &[]);
+    against_one_and_three(command, &[]);
 }

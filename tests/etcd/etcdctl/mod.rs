@@ -35,10 +35,10 @@ fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Ctl {
 #[test]
 fn it_prints_what_it_prints_with_a_real_etcd() {
     let clients = clients();
-    let Some(etcd) = (if clients.is_empty() { None } else { Etcd::start("127.79.3.1") }) else {
+    let Some(etcd) = (if clients.is_empty() { None } else { Etcd::start() }) else {
         return;
     };
-    let lab = Lab::new("79.1", 1, 0);
+    let lab = Lab::new(1, 0);
     lab.up(&[]);
     for program in clients {
         let ours = client(&lab, &program, &[1]);
@@ -66,8 +66,8 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
 #[test]
 fn the_client_of_our_own_prints_what_etcds_prints() {
     let Some(program) = clients().pop() else { return };
-    let etcds = Alone::start("127.79.4.1");
-    let ours = Alone::start("127.79.4.2");
+    let etcds = Alone::start();
+    let ours = Alone::start();
     let directory = tempfile::tempdir().unwrap();
     let of = |program, alone: &Alone| Ctl { program, endpoints: alone.url.clone(), bundle: None };
     let wanted = transcript::play(&of(program, &etcds), OWN);
@@ -87,7 +87,7 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
 #[test]
 fn the_client_of_our_own_prints_the_messages_of_the_api() {
     let Some(program) = clients().pop() else { return };
-    let alone = Alone::start("127.79.4.3");
+    let alone = Alone::start();
     let directory = tempfile::tempdir().unwrap();
     let of = |program| Ctl { program, endpoints: alone.url.clone(), bundle: None };
     let ours = of(own(&directory));
@@ -137,7 +137,7 @@ fn essence(printed: &str) -> String {
 fn it_runs_the_cluster() {
     let clients = clients();
     let Some(last) = clients.last() else { return };
-    let lab = Lab::new("79.2", 3, 0);
+    let lab = Lab::new(3, 0);
     lab.up(&[]);
     for program in &clients {
         let all = client(&lab, program, &[1, 2, 3]);
@@ -160,7 +160,7 @@ fn it_mirrors_and_fills_a_member() {
     if clients.is_empty() {
         return;
     }
-    let (source, copy) = (Alone::start("127.79.4.4"), Alone::start("127.79.4.5"));
+    let (source, copy) = (Alone::start(), Alone::start());
     for program in clients {
         let of = |alone: &Alone| Ctl {
             program: program.clone(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::support::BINARY;
 use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
+use crate::support::subnet;
 use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use random::{Answer, Op, Random, ask, events};
@@ -122,8 +123,10 @@ impl Pair {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_history_is_answered_as_by_a_real_etcd() {
     // A call that one of the two alone gives up, on a machine that stands still, would be a difference.
-    let Some(etcd) = Etcd::start_with(memory(), "127.79.4.1", &SLOW_ELECTIONS) else { return };
-    let server = Server::start("127.79.4.2");
+    let Some(etcd) = Etcd::start_with(memory(), &subnet::address(), &SLOW_ELECTIONS) else {
+        return;
+    };
+    let server = Server::start(&subnet::address());
     let pair = Pair {
         ours: answering(|| server.client()).await,
         real: answering(|| Some(etcd.client())).await,

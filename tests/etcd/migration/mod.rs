@@ -4,9 +4,11 @@
 mod standalone;
 
 use crate::support;
+use crate::support::subnet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::LazyLock;
 
 use crate::support::etcd::{COMMAND_TIMEOUT, Ctl, Etcd, clients, text};
 use crate::support::server::Server;
@@ -15,9 +17,8 @@ use crate::support::three_members::Trio;
 use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::node::snapshots::inspect::inspect;
 
-const OUT: &str = "98.1";
-const REAL: &str = "127.98.2.1";
-const SERVER: &str = "127.98.3.1";
+/// The address of the server that etcd's data is moved to. It stays the same across resets and restarts.
+static SERVER: LazyLock<String> = LazyLock::new(subnet::address);
 
 /// The revision that is compacted.
 const COMPACTED: i64 = 150;
@@ -122,7 +123,7 @@ fn works(ctl: &Ctl, store: &Store, lease: &str) {
 #[test]
 fn a_cluster_moves_out_to_etcd() {
     let Some((etcdctl, etcdutl)) = tools() else { return };
-    let trio = Trio::new(OUT);
+    let trio = Trio::new();
     let mut members = trio.begin(&[1], &[]);
     let (own, store) = (ctl(&etcdctl, &trio.url(1, 2379)), trio.store(&[1]));
     let lease = fill(&own, &store);
@@ -152,8 +153,9 @@ fn a_cluster_moves_out_to_etcd() {
         assert_eq!((view.revision, view.keys), (before.revision, Some(before.pairs.len() as u64)));
     }
 
+    let address = subnet::address();
     let restored = tempfile::tempdir().unwrap();
-    let (data, peer) = (restored.path().join("data"), format!("http://{REAL}:2380"));
+    let (data, peer) = (restored.path().join("data"), format!("http://{address}:2380"));
     utl(
         &etcdutl,
         &[
@@ -167,7 +169,7 @@ fn a_cluster_moves_out_to_etcd() {
             &format!("--initial-advertise-peer-urls={peer}"),
         ],
     );
-    let Some(etcd) = Etcd::start_in(restored, REAL) else { return };
+    let Some(etcd) = Etcd::start_in(restored, &address) else { return };
     let (real, store) = (ctl(&etcdctl, &etcd.url), Store::plain(std::slice::from_ref(&etcd.url)));
     wait_for("etcd answers", || store.revision().ok());
     content(&real, &store).assert_same(&before);
@@ -185,7 +187,7 @@ fn server(data: &Path) -> Command {
     std::fs::write(beside("yaml"), "# nothing\n").unwrap();
     command
         .args(["server", "--node-name", "server1", "--token", "s3cret"])
-        .args(["--bind-address", SERVER, "--node-ip", SERVER, "--data-dir"])
+        .args(["--bind-address", &SERVER, "--node-ip", &SERVER, "--data-dir"])
         .arg(data)
         .arg("--config")
         .arg(beside("yaml"))
@@ -210,17 +212,16 @@ fn ctl_of(server: &Server, program: &Path, home: &Path) -> Ctl {
     {
         std::fs::copy(from, bundle.join(to)).unwrap();
     }
-    let endpoints = format!("https://{SERVER}:2379");
+    let endpoints = format!("https://{}:2379", *SERVER);
     Ctl { program: program.to_owned(), endpoints, bundle: Some(bundle) }
 }
 
 #[test]
 fn a_cluster_moves_in_from_etcd() {
     let Some((etcdctl, _)) = tools() else { return };
-    let address = "127.98.4.1";
     let etcd_home = tempfile::tempdir().unwrap();
     let db = etcd_home.path().join("data/member/snap/db");
-    let Some(etcd) = Etcd::start_in(etcd_home, address) else { return };
+    let Some(etcd) = Etcd::start_in(etcd_home, &subnet::address()) else { return };
     let (real, store) = (ctl(&etcdctl, &etcd.url), Store::plain(std::slice::from_ref(&etcd.url)));
     wait_for("etcd answers", || store.revision().ok());
     let lease = fill(&real, &store);
@@ -255,7 +256,7 @@ fn a_cluster_moves_in_from_etcd() {
         let data = home.path().join(name);
         let output = reset(&data, from);
         assert!(output.status.success(), "{name}: {}", shown(&output));
-        let server = Server::start(server(&data), &data, SERVER);
+        let server = Server::start(server(&data), &data, &SERVER);
         let store = server.ready();
         let ctl = ctl_of(&server, &etcdctl, home.path());
         content(&ctl, &store).assert_same(&before);

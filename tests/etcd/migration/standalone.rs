@@ -11,13 +11,10 @@ use super::{COMPACTED, content, ctl, fill, tools, utl, works};
 use crate::support::etcd::{Ctl, Etcd, text};
 use crate::support::member::Member;
 use crate::support::store::Store;
+use crate::support::subnet;
 use crate::support::three_members::Trio;
 use crate::support::{BINARY, shown, wait_for};
 
-const REAL: &str = "127.98.5.1";
-const REAL_AGAIN: &str = "127.98.5.2";
-const TRIO: &str = "98.6";
-const BUMPED: &str = "98.7";
 const BUMP: i64 = 1_000_000;
 
 fn own(arguments: &[&str]) -> Output {
@@ -52,7 +49,7 @@ fn same_status(etcdutl: &Path, file: &Path) {
 fn filled(etcdctl: &Path, home: &Path) -> Option<(String, super::Content, PathBuf, PathBuf)> {
     let dir = tempfile::tempdir().unwrap();
     let db = dir.path().join("data/member/snap/db");
-    let etcd = Etcd::start_in(dir, REAL)?;
+    let etcd = Etcd::start_in(dir, &subnet::address())?;
     let (real, store) = (ctl(etcdctl, &etcd.url), Store::plain(std::slice::from_ref(&etcd.url)));
     wait_for("etcd answers", || store.revision().ok());
     let lease = fill(&real, &store);
@@ -72,7 +69,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
     let Some((lease, before, saved, copied)) = filled(&etcdctl, home.path()) else { return };
     same_status(&etcdutl, &saved);
 
-    let trio = Trio::new(TRIO);
+    let trio = Trio::new();
     let all = [1, 2, 3];
     let refused = restore(&trio, 1, &all, &copied, &[]);
     assert!(text(&refused).contains("it has no hash at its end"), "{}", shown(&refused));
@@ -111,7 +108,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
 #[test]
 fn revisions_go_on_further_as_in_etcd() {
     let Some((etcdctl, etcdutl)) = tools() else { return };
-    let trio = Trio::new(BUMPED);
+    let trio = Trio::new();
     let home = tempfile::tempdir().unwrap();
     let saved = home.path().join("saved");
     {
@@ -127,15 +124,16 @@ fn revisions_go_on_further_as_in_etcd() {
     assert_eq!(alone.status.code(), Some(5), "{}", shown(&alone));
     let _member = trio.begin(&[2], &[]);
 
+    let address = subnet::address();
     let restored = tempfile::tempdir().unwrap();
-    let (data, peer) = (restored.path().join("data"), format!("http://{REAL_AGAIN}:2380"));
+    let (data, peer) = (restored.path().join("data"), format!("http://{address}:2380"));
     let initial = format!("real={peer}");
     let mut arguments = vec!["snapshot", "restore", saved.to_str().unwrap()];
     arguments.extend(["--data-dir", data.to_str().unwrap(), "--name=real"]);
     arguments.extend(["--initial-cluster", &initial, "--initial-advertise-peer-urls", &peer]);
     arguments.extend(further);
     utl(&etcdutl, &arguments);
-    let Some(etcd) = Etcd::start_in(restored, REAL_AGAIN) else { return };
+    let Some(etcd) = Etcd::start_in(restored, &address) else { return };
     let (theirs, ours) = (Store::plain(std::slice::from_ref(&etcd.url)), trio.store(&[2]));
     wait_for("etcd answers", || theirs.revision().ok());
 
@@ -154,13 +152,12 @@ fn revisions_go_on_further_as_in_etcd() {
 /// K3s restores such a copy with etcd's own code.
 #[test]
 fn etcd_restores_a_snapshot_whose_revision_was_bumped() {
-    const ADDRESS: &str = "127.98.5.3";
     const REVISION: i64 = 1_800_000_000_000_000;
     let Some((etcdctl, etcdutl)) = tools() else { return };
     let home = tempfile::tempdir().unwrap();
     let (saved, bumped) = (home.path().join("saved"), home.path().join("bumped"));
     let (revision, pairs) = {
-        let Some(etcd) = Etcd::start(ADDRESS) else { return };
+        let Some(etcd) = Etcd::start() else { return };
         let store = Store::plain(std::slice::from_ref(&etcd.url));
         fill(&ctl(&etcdctl, &etcd.url), &store);
         ctl(&etcdctl, &etcd.url).ok(&["snapshot", "save", saved.to_str().unwrap()]);
@@ -169,14 +166,15 @@ fn etcd_restores_a_snapshot_whose_revision_was_bumped() {
     let copy = File::options().read(true).write(true).create_new(true).open(&bumped).unwrap();
     bump_revision(&File::open(saved).unwrap(), &copy, REVISION).unwrap();
 
+    let address = subnet::address();
     let restored = tempfile::tempdir().unwrap();
-    let (data, peer) = (restored.path().join("data"), format!("http://{ADDRESS}:2380"));
+    let (data, peer) = (restored.path().join("data"), format!("http://{address}:2380"));
     let initial = format!("real={peer}");
     let mut arguments = vec!["snapshot", "restore", bumped.to_str().unwrap()];
     arguments.extend(["--data-dir", data.to_str().unwrap(), "--name=real"]);
     arguments.extend(["--initial-cluster", &initial, "--initial-advertise-peer-urls", &peer]);
     utl(&etcdutl, &arguments);
-    let Some(etcd) = Etcd::start_in(restored, ADDRESS) else { return };
+    let Some(etcd) = Etcd::start_in(restored, &address) else { return };
     let store = Store::plain(std::slice::from_ref(&etcd.url));
     assert_eq!(wait_for("etcd answers", || store.all().ok()), (REVISION, pairs));
     let old_read = ["get", "large", &format!("--rev={revision}")];

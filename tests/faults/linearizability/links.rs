@@ -22,12 +22,12 @@ struct End {
 pub(super) struct Ways(Arc<[End; 4]>);
 
 impl Ways {
-    /// Opens them: what comes to `127.<net>.1<member>:2380` goes to `127.<net>.<member>:2380`.
+    /// Opens them: what comes to `<net>.1<member>:2380` goes to `<net>.<member>:2380`.
     pub(super) fn open(net: &str) -> Self {
         let ways = Self::default();
         for member in 1..=3 {
-            let listener = TcpListener::bind(format!("127.{net}.1{member}:2380")).unwrap();
-            let (ways, target) = (ways.clone(), format!("127.{net}.{member}:2380"));
+            let listener = TcpListener::bind(format!("{net}.1{member}:2380")).unwrap();
+            let (ways, target) = (ways.clone(), format!("{net}.{member}:2380"));
             std::thread::spawn(move || {
                 for near in listener.incoming().flatten() {
                     let (ways, target) = (ways.clone(), target.clone());

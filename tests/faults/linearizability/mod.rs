@@ -27,8 +27,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use disk::Disk;
 use links::Ways;
 
-const NET: &str = "75.1";
-
 /// Clients, holders of leases, and watchers.
 const CLIENTS: usize = 8;
 const HOLDERS: usize = 3;
@@ -50,7 +48,7 @@ struct Lab {
 
 impl Lab {
     fn new() -> Self {
-        let trio = Trio::new(NET);
+        let trio = Trio::new();
         let data = trio.directory.path().join("m3");
         std::fs::create_dir(&data).unwrap();
         let has_clocks = Path::new(FAKETIME).exists();
@@ -58,8 +56,8 @@ impl Lab {
             eprintln!("SKIPPED: no clock jumps: faketime is not installed");
         }
         let disk = Disk::new(&data);
-        let mut lab =
-            Self { trio, members: Default::default(), ways: Ways::open(NET), has_clocks, disk };
+        let ways = Ways::open(&trio.net);
+        let mut lab = Self { trio, members: Default::default(), ways, has_clocks, disk };
         (1..=3).for_each(|member| lab.start(member));
         lab
     }
@@ -88,7 +86,7 @@ impl Lab {
             ]);
         }
         // The others find it behind the ways.
-        let peer = |member: usize| format!("http://127.{NET}.1{member}:2380");
+        let peer = |member: usize| format!("http://{}.1{member}:2380", self.trio.net);
         let initial: Vec<String> =
             (1..=3).map(|member| format!("m{member}={}", peer(member))).collect();
         let initial = format!("--initial-cluster={}", initial.join(","));

@@ -17,6 +17,7 @@ use crate::support::member::Member;
 use crate::support::seed::Random;
 use crate::support::sshd::installed;
 use crate::support::store::Store;
+use crate::support::subnet;
 use crate::support::{BINARY, wait_for};
 
 /// Clients that write at the same time, each to keys of its own.
@@ -81,18 +82,19 @@ fn record(home: &Path, random: &mut Random) -> Option<(Vec<trace::Event>, Vec<Wr
     let (data, traces) = (home.join("data"), home.join("traces"));
     std::fs::create_dir(&traces).unwrap();
     let log = std::fs::File::create(home.join("log")).unwrap();
+    let address = subnet::address();
     let mut member = Command::new(strace)
         .args(trace::ARGUMENTS)
         .arg(traces.join("thread"))
         .arg(BINARY)
-        .args(arguments("127.75.9.1", &data))
+        .args(arguments(&address, &data))
         .stdin(Stdio::null())
         .stdout(log.try_clone().unwrap())
         .stderr(log)
         .spawn()
         .unwrap();
-    let url = "http://127.75.9.1:2379";
-    let store = Store::plain(&[url.to_owned()]);
+    let url = &format!("http://{address}:2379");
+    let store = Store::plain(std::slice::from_ref(url));
     let is_up = wait_for("the recorded member", || {
         let is_over = member.try_wait().unwrap().is_some();
         if is_over { Some(false) } else { store.revision().ok().map(|_| true) }
@@ -170,7 +172,7 @@ fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
     let seeds: Vec<u64> = (0..cuts).map(|_| random.next()).collect();
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
-        for worker in 2..4 {
+        for address in [subnet::address(), subnet::address()] {
             let (events, written, seeds, next) = (&events, &written, &seeds, &next);
             scope.spawn(move || {
                 while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -184,7 +186,7 @@ fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
                     let data = home.path().join("data");
                     eprintln!("cut {at} of {} with seed {seed}", events.len());
                     image::write(events, cut, &mut random, &data);
-                    check(&format!("127.75.9.{worker}"), &data, &expected(written, cut));
+                    check(&address, &data, &expected(written, cut));
                 }
             });
         }
