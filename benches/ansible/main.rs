@@ -42,7 +42,7 @@ fn main() {
     let counts: Vec<usize> =
         hosts.split(',').map(|word| word.parse().expect("hosts=1,5")).collect();
     let most = counts.iter().max().copied().unwrap_or(1);
-    let Some(site) = Site::boot(u8::try_from(most).expect("few hosts")) else { return };
+    let site = Site::boot(u8::try_from(most).expect("few hosts"));
     println!("{}\n", site.about());
     for count in counts {
         table::head("Ansible");

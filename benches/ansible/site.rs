@@ -12,7 +12,7 @@ use crate::took::{Took, Watch};
 /// The playbook with its templates and files.
 const PLAYBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/ansible/web/notes.yml");
 
-/// Where `.ci/ansible target/ansible` installs Ansible.
+/// Where `cargo xtask tools` installs Ansible.
 const ANSIBLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ansible/bin");
 
 /// Length of the file that is pushed.
@@ -51,9 +51,9 @@ pub struct Site {
 }
 
 impl Site {
-    /// Boots hosts and waits until all are up; `None` where there can be none.
-    pub fn boot(count: u8) -> Option<Self> {
-        let network = Network::new(tree()?);
+    /// Boots hosts and waits until all are up.
+    pub fn boot(count: u8) -> Self {
+        let network = Network::new(tree());
         let machines: Vec<Machine> = (1..=count)
             .map(|number| network.boot(&format!("web{number}"), 10 + number, Login::Root))
             .collect();
@@ -69,7 +69,7 @@ impl Site {
         }
         let site = Self { machines, network, binary };
         site.prepare();
-        Some(site)
+        site
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use crate::support::prerequisites;
 use crate::support::{BINARY, Lab, shown};
 
 /// A directory to work in, which is also home.
@@ -256,15 +257,14 @@ fn a_taken_port_is_named_before_any_host_is_changed() {
 struct Mount(PathBuf);
 
 impl Mount {
-    /// `None` when this user may not mount.
-    fn over(dir: &Path, options: &str) -> Option<Self> {
+    /// Mounts a tmpfs with these options on `dir`.
+    fn over(dir: &Path, options: &str) -> Self {
+        prerequisites::root();
         std::fs::create_dir_all(dir).unwrap();
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", options, "tmpfs"])
-            .arg(dir)
-            .stderr(Stdio::null())
-            .status();
-        mounted.is_ok_and(|status| status.success()).then(|| Self(dir.to_owned()))
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(dir).status();
+        assert!(mounted.unwrap().success(), "cannot mount a tmpfs on {}", dir.display());
+        Self(dir.to_owned())
     }
 }
 
@@ -278,12 +278,8 @@ impl Drop for Mount {
 #[test]
 fn a_full_and_a_read_only_disk_are_named_before_any_host_is_changed() {
     let lab = Lab::new(3, 0);
-    let small = Mount::over(&lab.host_dir("server1").join("var/lib"), "size=8m");
-    let locked = Mount::over(&lab.host_dir("server3").join("etc/k3sup"), "size=8m,ro");
-    if small.is_none() || locked.is_none() {
-        println!("SKIPPED: only root may mount");
-        return;
-    }
+    let _small = Mount::over(&lab.host_dir("server1").join("var/lib"), "size=8m");
+    let _locked = Mount::over(&lab.host_dir("server3").join("etc/k3sup"), "size=8m,ro");
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     let said = String::from_utf8_lossy(&output.stderr);

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value as Json;
 
+use crate::support::prerequisites;
 use crate::support::{Lab, shown};
 
 #[test]
@@ -135,22 +136,19 @@ fn has_a_page(lab: &Lab) {
     ] {
         assert!(html.contains(part), "{part}: {html}");
     }
-    let Some(shown) = in_a_browser(lab, &format!("file://{}", page.display())) else { return };
+    let shown = in_a_browser(lab, &format!("file://{}", page.display()));
     assert!(shown.contains("</svg>") && shown.contains("survives the loss"), "{shown}");
 }
 
-/// What Chromium makes of a page; `None`, and a word about it, where there is none.
-fn in_a_browser(lab: &Lab, url: &str) -> Option<String> {
-    let mut browser = Command::new("chromium");
+/// Returns the DOM that Chromium builds from a page.
+fn in_a_browser(lab: &Lab, url: &str) -> String {
+    let mut browser = Command::new(prerequisites::program("chromium"));
     browser.args(["--headless", "--disable-gpu", "--disable-background-networking", "--dump-dom"]);
     if rustix::process::geteuid().is_root() {
         browser.arg("--no-sandbox");
     }
     let home = lab.dir.path().join("browser");
-    let Ok(output) = browser.arg(url).env("HOME", home).output() else {
-        eprintln!("SKIPPED: there is no chromium to show the page with");
-        return None;
-    };
+    let output = browser.arg(url).env("HOME", home).output().unwrap();
     assert!(output.status.success(), "{}", shown(&output));
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }

@@ -8,6 +8,8 @@ use crate::support::{BINARY, Lab, shown};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
+const SCRIPTS: [&str; 3] = ["vagrant/provision", "multipass/provision", "examples/lab-in-ci"];
+
 /// `k3sup-rs ARGUMENTS` on a machine where nothing else is configured.
 #[track_caller]
 fn ours(args: &[&str]) -> String {
@@ -21,13 +23,12 @@ fn ours(args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs a program on a file; `false` where the program is not installed.
+/// Asserts that `program` accepts a file of the repository.
 #[track_caller]
-fn checked(program: &str, args: &[&str], file: &str) -> bool {
-    let path = Path::new(ROOT).join(file);
-    let Ok(output) = Command::new(program).args(args).arg(path).output() else { return false };
+fn check(program: &str, args: &[&str], file: &str) {
+    let output = Command::new(program).args(args).arg(Path::new(ROOT).join(file)).output();
+    let output = output.unwrap_or_else(|error| panic!("cannot run {program}; install it: {error}"));
     assert!(output.status.success(), "{program} {file}: {}", shown(&output));
-    true
 }
 
 #[test]
@@ -73,11 +74,17 @@ fn the_vagrantfile_and_its_inventory_agree() {
 
 #[test]
 fn scripts_are_well_formed() {
-    for script in ["vagrant/provision", "multipass/provision", "examples/lab-in-ci"] {
-        assert!(checked("bash", &["-n"], script), "bash is needed");
-        checked("shellcheck", &[], script);
+    for script in SCRIPTS {
+        check("bash", &["-n"], script);
     }
-    checked("ruby", &["-c"], "vagrant/Vagrantfile");
+}
+
+#[test]
+fn manual_scripts_pass_shellcheck_and_ruby() {
+    for script in SCRIPTS {
+        check("shellcheck", &[], script);
+    }
+    check("ruby", &["-c"], "vagrant/Vagrantfile");
 }
 
 #[test]

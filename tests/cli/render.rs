@@ -1,8 +1,8 @@
-//! What `render` prints, judged by the programs that read it. One that is not installed is SKIPPED,
-//! and the test says so.
+//! What `render` prints, judged by the programs that read it.
 
 use crate::support;
-use std::path::{Path, PathBuf};
+use crate::support::prerequisites;
+use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use crate::support::shown;
@@ -75,52 +75,38 @@ impl Place {
     }
 }
 
-/// Runs a program of the administrator on a file; none when it is not installed.
-fn judge(program: &str, args: &[&str]) -> Option<Output> {
-    let paths = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(|dir| Path::new(dir).join(program));
-    let Some(path) = paths.iter().find(|path| path.exists()) else {
-        eprintln!("SKIPPED: {program} is not installed");
-        return None;
-    };
-    Some(Command::new(path).args(args).output().unwrap())
+/// Runs the program that a rendered file is meant for.
+fn judge(program: &str, args: &[&str]) -> Output {
+    Command::new(prerequisites::program(program)).args(args).output().unwrap()
 }
 
 #[test]
 fn the_balancers_take_their_configurations() {
     let place = Place::new();
     let haproxy = place.file("haproxy.cfg", &["haproxy"], &[]);
-    if let Some(output) = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]) {
-        assert!(output.status.success(), "{}", shown(&output));
-    }
+    let output = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
+    assert!(output.status.success(), "{}", shown(&output));
     // Paths that only root may open.
     let own = place.path("own");
     let own = own.to_str().unwrap();
     let changes = [("/run/nginx.pid", own), ("/var/log/nginx/error.log", own)];
     let nginx = place.file("nginx.conf", &["nginx"], &changes);
-    if Path::new("/usr/lib/nginx/modules/ngx_stream_module.so").exists() {
-        let output = judge("nginx", &["-t", "-q", "-c", nginx.to_str().unwrap()]);
-        let output = output.expect("nginx is there when its module is");
-        assert!(output.status.success(), "{}", shown(&output));
-    } else {
-        eprintln!("SKIPPED: nginx's stream module is not installed");
-    }
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: keepalived looks at its configuration for root only");
-        return;
-    }
+    prerequisites::file("/usr/lib/nginx/modules/ngx_stream_module.so");
+    let output = judge("nginx", &["-t", "-q", "-c", nginx.to_str().unwrap()]);
+    assert!(output.status.success(), "{}", shown(&output));
+    // keepalived checks its configuration only for root.
+    prerequisites::root();
     // keepalived looks for the interface, and takes none that is loopback.
     let interfaces = std::fs::read_dir("/sys/class/net").unwrap().flatten();
     let mut interfaces = interfaces.map(|entry| entry.file_name().into_string().unwrap());
-    let Some(interface) = interfaces.find(|name| name.starts_with('e')) else {
-        eprintln!("SKIPPED: no network interface for keepalived");
-        return;
-    };
+    let interface = interfaces
+        .find(|name| name.starts_with('e'))
+        .expect("an Ethernet interface for keepalived");
     let interface = format!("loadbalancer_interface={interface}");
     let args = ["keepalived", "--host", "lb2", "--with-token", "-e", &interface];
     let keepalived = place.file("keepalived.conf", &args, &[]);
-    if let Some(output) = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]) {
-        assert!(output.status.success(), "{}", shown(&output));
-    }
+    let output = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
+    assert!(output.status.success(), "{}", shown(&output));
     // IPv6: no password is known to it, and none is written.
     let v6 = ["-e", "loadbalancer_vip=2001:db8::10/64", "-e", "node_ip=2001:db8::22"];
     let args = ["keepalived", "--host", "lb2", "-e", &interface];
@@ -128,9 +114,8 @@ fn the_balancers_take_their_configurations() {
     let text = std::fs::read_to_string(&keepalived).unwrap();
     assert!(text.contains("vrrp_version 3") && text.contains("2001:db8::10/64"), "{text}");
     assert!(!text.contains("auth_pass"), "{text}");
-    if let Some(output) = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]) {
-        assert!(output.status.success(), "{}", shown(&output));
-    }
+    let output = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
+    assert!(output.status.success(), "{}", shown(&output));
 }
 
 #[test]
@@ -140,9 +125,8 @@ fn balancers_with_ipv6_listen_on_it() {
     let haproxy = place.file("haproxy6.cfg", &[&["haproxy"][..], &v6].concat(), &[]);
     let text = std::fs::read_to_string(&haproxy).unwrap();
     assert!(text.contains("bind :::6443 v4v6"), "{text}");
-    if let Some(output) = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]) {
-        assert!(output.status.success(), "{}", shown(&output));
-    }
+    let output = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
+    assert!(output.status.success(), "{}", shown(&output));
     let nginx = place.file("nginx6.conf", &[&["nginx"][..], &v6].concat(), &[]);
     assert!(std::fs::read_to_string(&nginx).unwrap().contains("listen [::]:6443"));
 }
@@ -190,11 +174,10 @@ fn systemd_and_cloud_init_take_what_is_for_them() {
     let binary = [("/usr/local/bin/k3sup-rs", support::BINARY)];
     for (name, host) in [("k3sup.service", "server1"), ("k3sup-agent.service", "agent1")] {
         let unit = place.file(name, &["systemd", "--host", host], &binary);
-        if let Some(output) = judge("systemd-analyze", &["verify", unit.to_str().unwrap()]) {
-            assert!(output.status.success(), "{}", shown(&output));
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(!said.contains(name), "{said}");
-        }
+        let output = judge("systemd-analyze", &["verify", unit.to_str().unwrap()]);
+        assert!(output.status.success(), "{}", shown(&output));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!said.contains(name), "{said}");
     }
     let first = ["cloud-init", "--host", "server1", "--first"];
     for (name, args) in [
@@ -203,9 +186,8 @@ fn systemd_and_cloud_init_take_what_is_for_them() {
         ("k3s", &["cloud-init", "--host", "agent1", "--with-token", "-e", "distribution=k3s"]),
     ] {
         let data = place.file(name, args, &[]);
-        if let Some(output) = judge("cloud-init", &["schema", "-c", data.to_str().unwrap()]) {
-            assert!(output.status.success(), "{name}: {}", shown(&output));
-        }
+        let output = judge("cloud-init", &["schema", "-c", data.to_str().unwrap()]);
+        assert!(output.status.success(), "{name}: {}", shown(&output));
     }
 }
 

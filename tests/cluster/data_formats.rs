@@ -105,7 +105,7 @@ fn a_directory_of_a_newer_format_is_refused_by_name() {
 /// Records the fixture anew: only for a format that is new, under a new name.
 #[test]
 #[ignore = "writes tests/fixtures"]
-fn record() {
+fn manual_record_fixture() {
     let _lock = AddressLock::acquire(ADDRESS);
     let (_home, data) = home();
     let mut server = Server::start(command(&data), &data, ADDRESS);

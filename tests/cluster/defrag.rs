@@ -166,11 +166,8 @@ fn install_k3s_around(etcd: &Path, lab: &Lab) -> TlsFiles {
 
 #[test]
 fn a_real_etcd_is_diagnosed_and_repaired_while_k3s_keeps_crashing() {
-    let Some(etcd) = etcd::server() else {
-        eprintln!("SKIPPED: no etcd here");
-        return;
-    };
-    let Some(lab) = k3s::lab(3, 0, "") else { return };
+    let etcd = etcd::etcd_program("etcd");
+    let lab = k3s::lab(3, 0, "");
     let store = Store::with(&lab.endpoints(&[1, 2, 3]), &install_k3s_around(&etcd, &lab));
     wait_for("etcd", || store.put("kept", "value").ok());
     fill(&store, |_| "churn".to_owned());

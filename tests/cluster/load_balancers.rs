@@ -1,19 +1,16 @@
 //! A lab behind HAProxy: requests go on while each server in turn is killed, and through a reload.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
+use crate::support::prerequisites;
 use crate::support::store::Store;
 use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 
-/// A lab with three servers and a load balancer, unless HAProxy is missing.
-fn balanced(patient: bool) -> Option<Lab> {
-    if !Path::new("/usr/sbin/haproxy").exists() {
-        eprintln!("SKIPPED: haproxy is not installed");
-        return None;
-    }
+/// A lab with three servers and a load balancer.
+fn balanced(patient: bool) -> Lab {
+    prerequisites::file("/usr/sbin/haproxy");
     let lab = Lab::new(3, 0);
     let mut text = std::fs::read_to_string(&lab.inventory).unwrap();
     text.push_str("    loadbalancers:\n");
@@ -28,7 +25,7 @@ fn balanced(patient: bool) -> Option<Lab> {
     text.push_str(&address(&lab));
     text.push_str("}\n");
     std::fs::write(&lab.inventory, text).unwrap();
-    Some(lab)
+    lab
 }
 
 fn address(lab: &Lab) -> String {
@@ -44,7 +41,7 @@ fn healthy(lab: &Lab) -> usize {
 
 #[test]
 fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
-    let Some(lab) = balanced(false) else { return };
+    let lab = balanced(false);
     lab.up(&[]);
     let second = lab.up(&[]);
     assert_eq!(second.matches("changed=0").count(), 4, "{second}");
@@ -70,7 +67,7 @@ fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
 
 #[test]
 fn a_reload_keeps_connections_and_refuses_none() {
-    let Some(lab) = balanced(true) else { return };
+    let lab = balanced(true);
     lab.up(&[]);
     let endpoint = format!("https://{}:2379", address(&lab));
     let tls = lab.tls();
@@ -122,7 +119,7 @@ fn a_reload_keeps_connections_and_refuses_none() {
 
 #[test]
 fn a_configuration_that_haproxy_refuses_does_not_replace_the_running_one() {
-    let Some(lab) = balanced(true) else { return };
+    let lab = balanced(true);
     lab.up(&[]);
     let config = lab.host_dir("lb1").join("etc/haproxy/haproxy.cfg");
     let before = std::fs::read_to_string(&config).unwrap();

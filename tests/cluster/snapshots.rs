@@ -163,7 +163,7 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
 
 #[test]
 fn s3_holds_copies_and_its_failures_harm_nothing() {
-    let Some(mut s3) = S3::start() else { return };
+    let mut s3 = S3::start();
     let lab = Lab::new(2, 0);
     let snapshot_vars = format!(
         "    snapshot:\n      schedule: '0 3 1 1 *'\n      retention: 2\n      s3:\n        endpoint: \
@@ -342,10 +342,6 @@ fn the_commands_of_k3s_work_on_a_servers_host() {
 
 #[test]
 fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
-    if std::process::Command::new("python3").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: the script that plays K3s needs python3");
-        return;
-    }
     let lab = Lab::new(3, 0);
     let fake = crate::support::k3s::fake();
     lab.say(&format!(

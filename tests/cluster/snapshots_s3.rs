@@ -74,7 +74,7 @@ fn carry(mut client: TcpStream, to: &str, left: &AtomicUsize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
-    let Some(s3) = S3::start() else { return };
+    let s3 = S3::start();
     let home = tempfile::tempdir().unwrap();
     // Three parts: the cut is in the second.
     let (path, view) = file(home.path(), 20 * 1024 * 1024);
@@ -105,7 +105,7 @@ async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_keys_are_said_to_be_wrong() {
-    let Some(s3) = S3::start_guarded() else { return };
+    let s3 = S3::start_guarded();
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 1000);
     let bucket = Bucket::open(&config(&s3.endpoint(), Duration::from_secs(120))).unwrap();
@@ -192,7 +192,7 @@ async fn a_bucket_of_another_region_is_named_with_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minio_at_home_is_believed_by_its_own_certificate() {
     let home = tempfile::tempdir().unwrap();
-    let Some(minio) = Minio::start(home.path()) else { return };
+    let minio = Minio::start(home.path());
     let settings = S3Config {
         insecure: false,
         endpoint_ca: minio.certificate.to_string_lossy().into_owned(),

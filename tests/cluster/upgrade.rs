@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use crate::support::cluster::{Writer, assert_one_cluster};
+use crate::support::prerequisites;
 use crate::support::seed::{Random, most_kills};
 use crate::support::store::Store;
 use crate::support::{BINARY, Lab, build, shown, wait_for};
@@ -204,14 +205,14 @@ fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
 }
 
 #[test]
-fn a_cluster_of_an_earlier_release_is_upgraded_under_load() {
-    let Some(earlier) = std::env::var_os("K3SUP_TEST_EARLIER") else {
-        eprintln!("SKIPPED: K3SUP_TEST_EARLIER names no program of an earlier release");
-        return;
-    };
+fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
+    let earlier =
+        prerequisites::variable("K3SUP_TEST_EARLIER", "the program of an earlier release");
     let lab = Lab::new(3, 1);
-    let up =
-        lab.command_of(&earlier, ["up", "-i", lab.inventory_path(), "--yes"]).output().unwrap();
+    let up = lab
+        .command_of(earlier.as_ref(), ["up", "-i", lab.inventory_path(), "--yes"])
+        .output()
+        .unwrap();
     assert!(up.status.success(), "{}", shown(&up));
     let writer = Writer::start(&lab, &[1, 2, 3], "mixed");
     writer.wait_for_more(100);

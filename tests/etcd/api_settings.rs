@@ -18,10 +18,10 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 /// A real etcd and a member of ours, started with the same flags.
-fn pair(flags: &[&str]) -> Option<(Etcd, Alone)> {
+fn pair(flags: &[&str]) -> (Etcd, Alone) {
     let dir = tempfile::tempdir().unwrap();
-    let real = Etcd::start_with(dir, &subnet::address(), flags)?;
-    Some((real, Alone::start_with(flags)))
+    let real = Etcd::start_with(dir, &subnet::address(), flags);
+    (real, Alone::start_with(flags))
 }
 
 fn clients(real: &Etcd, ours: &Alone) -> [Client; 2] {
@@ -58,7 +58,7 @@ fn nested(outer: usize, inner: usize) -> pb::TxnRequest {
 #[tokio::test]
 async fn smaller_limits_refuse_in_etcds_words() {
     let flags = ["--max-txn-ops=3", "--max-request-bytes=4000"];
-    let Some((real, ours)) = pair(&flags) else { return };
+    let (real, ours) = pair(&flags);
     let large = Err((Code::InvalidArgument, "etcdserver: request is too large".to_owned()));
     let many = "etcdserver: too many operations in txn request".to_owned();
     let many = Err((Code::InvalidArgument, many));
@@ -80,7 +80,7 @@ async fn smaller_limits_refuse_in_etcds_words() {
 #[tokio::test]
 async fn larger_limits_let_more_through() {
     let flags = ["--max-txn-ops", "300", "--max-request-bytes", "4194304"];
-    let Some((real, ours)) = pair(&flags) else { return };
+    let (real, ours) = pair(&flags);
     for client in clients(&real, &ours) {
         let mut kv = client.kv.clone();
         assert_eq!(told(kv.put(put_of("a".into(), 4_000_000)).await), Ok(()));
@@ -93,7 +93,7 @@ async fn larger_limits_let_more_through() {
 
 #[tokio::test]
 async fn a_connection_has_no_more_streams_than_are_allowed() {
-    let Some((real, ours)) = pair(&["--max-concurrent-streams=2"]) else { return };
+    let (real, ours) = pair(&["--max-concurrent-streams=2"]);
     for url in [real.url.clone(), ours.url.clone()] {
         let channel = Endpoint::from_shared(url.clone()).unwrap().connect().await.unwrap();
         let mut kv = KvClient::new(channel.clone());
@@ -123,7 +123,7 @@ async fn a_connection_has_no_more_streams_than_are_allowed() {
 #[test]
 fn a_silent_client_is_dropped_after_the_times_given() {
     let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"];
-    let Some((real, ours)) = pair(&flags) else { return };
+    let (real, ours) = pair(&flags);
     for url in [&real.url, &ours.url] {
         let begun = Instant::now();
         let mut stream = TcpStream::connect(url.strip_prefix("http://").unwrap()).unwrap();
@@ -142,7 +142,7 @@ fn a_silent_client_is_dropped_after_the_times_given() {
 
 #[tokio::test]
 async fn leases_are_listed_in_the_order_of_their_ends() {
-    let Some((real, ours)) = pair(&[]) else { return };
+    let (real, ours) = pair(&[]);
     for client in clients(&real, &ours) {
         let mut lease = client.lease.clone();
         for (id, ttl) in [(1, 3000), (2, 1000), (3, 5000), (4, 2000), (5, 4000)] {
@@ -185,12 +185,10 @@ async fn what_was_done_is_counted_alike() {
         "etcd_debugging_server_lease_expired_total",
         "etcd_debugging_auth_revision",
     ];
-    let Some((real, ours)) = pair(&[]) else { return };
+    let (real, ours) = pair(&[]);
     let status = real.client().maintenance.status(pb::StatusRequest {}).await.unwrap();
     let version = status.into_inner().version;
-    if !version.starts_with("3.5.") {
-        return eprintln!("SKIPPED: etcd {version} counts transactions otherwise than 3.5");
-    }
+    assert!(version.starts_with("3.5."), "etcd {version} counts transactions differently from 3.5");
     for client in clients(&real, &ours) {
         let (mut kv, mut lease) = (client.kv.clone(), client.lease.clone());
         for (key, bytes) in [("a", 3), ("a", 5), ("b", 7), ("c", 1)] {

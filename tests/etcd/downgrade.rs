@@ -32,7 +32,7 @@ fn is_late(answer: &Result<String, (Code, String)>) -> bool {
 
 #[tokio::test]
 async fn the_same_is_answered_and_refused() {
-    let Some(real) = Etcd::start() else { return };
+    let real = Etcd::start();
     let real = real_ready(real).await;
     // So patient that what comes too late is always etcd's.
     let ours = Alone::start_with(&SLOW_ELECTIONS);

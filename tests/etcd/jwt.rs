@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::etcd::{Etcd, server};
+use crate::support::etcd::{Etcd, etcd_program};
 use crate::support::member::{Alone, Member};
 use k3sup_rs::rpc::pb::authpb::{Permission, permission};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
@@ -63,10 +63,10 @@ impl Side {
         Self::new(ours.url.clone(), Some(ours), None).await
     }
 
-    async fn real(flag: &str) -> Option<Self> {
+    async fn real(flag: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let real = Etcd::start_with(dir, &subnet::address(), &[flag])?;
-        Some(Self::new(real.url.clone(), None, Some(real)).await)
+        let real = Etcd::start_with(dir, &subnet::address(), &[flag]);
+        Self::new(real.url.clone(), None, Some(real)).await
     }
 
     fn auth(&self) -> AuthClient<Channel> {
@@ -141,7 +141,7 @@ async fn each_believes_the_tokens_of_the_other() {
         ("HS512", "hmac.secret", None),
     ] {
         let flag = flag(method, Some(private), public);
-        let Some(real) = Side::real(&flag).await else { return };
+        let real = Side::real(&flag).await;
         let ours = Side::ours(&flag).await;
         for (maker, other) in [(&ours, &real), (&real, &ours)] {
             for name in ["u", "root"] {
@@ -158,7 +158,7 @@ async fn each_believes_the_tokens_of_the_other() {
 #[tokio::test]
 async fn both_refuse_the_same_tokens_in_the_same_words() {
     let given = flag("RS256", Some("rsa.key"), Some("rsa.pub"));
-    let Some(real) = Side::real(&given).await else { return };
+    let real = Side::real(&given).await;
     let ours = Side::ours(&given).await;
     let stranger = Side::ours(&flag("RS256", Some("rsa-other.key"), None)).await;
     let (good, other) =
@@ -201,7 +201,7 @@ async fn both_refuse_the_same_tokens_in_the_same_words() {
 #[tokio::test]
 async fn both_refuse_a_token_past_its_end() {
     let given = flag_for(SHORT, "RS256", Some("rsa.key"), Some("rsa.pub"));
-    let Some(real) = Side::real(&given).await else { return };
+    let real = Side::real(&given).await;
     let ours = Side::ours(&given).await;
     let fresh = [ours.login("root", "p").await.unwrap(), real.login("root", "p").await.unwrap()];
     tokio::time::sleep(SHORT + Duration::from_secs(1)).await;
@@ -216,7 +216,7 @@ async fn both_refuse_a_token_past_its_end() {
 async fn with_a_public_key_alone_tokens_are_checked_and_none_is_made() {
     let both = flag("ES384", Some("p384.key"), None);
     let checks = flag("ES384", None, Some("p384.pub"));
-    let Some(real) = Side::real(&checks).await else { return };
+    let real = Side::real(&checks).await;
     let ours = Side::ours(&checks).await;
     let maker = Side::ours(&both).await;
     let token = maker.login("u", "p").await.unwrap();
@@ -248,9 +248,8 @@ fn options_that_cannot_be_meant_are_refused_at_the_start() {
         let own = Member::start(support::BINARY.as_ref(), directory.path(), &["etcd", &flag], &[]);
         let said = own.ended();
         assert!(said.contains(&format!("--auth-token: {text}")) || said.contains(text), "{said}");
-        let Some(etcd) = server() else { continue };
         let url = format!("http://{}:0", subnet::address());
-        let output = Command::new(etcd)
+        let output = Command::new(etcd_program("etcd"))
             .args([&flag, "--listen-peer-urls", &url, "--listen-client-urls", &url])
             .args(["--advertise-client-urls", &url, "--data-dir", "real"])
             .current_dir(directory.path())

@@ -9,23 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::support::prerequisites;
 use crate::support::three_members::Trio;
 use crate::support::{shown, wait_for};
 use serde_json::Value;
-
-/// The Python that has Patroni: `K3SUP_TEST_PATRONI` names it, else it is where
-/// `.ci/patroni target/patroni` puts it. `None`, and a word about it, when there is none.
-fn patroni() -> Option<PathBuf> {
-    let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/patroni/bin/python");
-    let python = std::env::var_os("K3SUP_TEST_PATRONI").map_or(usual, PathBuf::from);
-    if !python.is_file() {
-        eprintln!(
-            "SKIPPED: no Patroni: run `.ci/patroni target/patroni`, or name its Python in K3SUP_TEST_PATRONI"
-        );
-        return None;
-    }
-    Some(python)
-}
 
 /// Where the database's programs are.
 fn postgresql() -> PathBuf {
@@ -244,7 +231,7 @@ fn leader(trio: &Trio) -> usize {
 
 #[test]
 fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
-    let Some(python) = patroni() else { return };
+    let python = prerequisites::tool("K3SUP_TEST_PATRONI", "patroni/bin/python");
     let trio = Trio::new();
     let all = [1, 2, 3];
     let mut members = trio.begin(&all, &[]);

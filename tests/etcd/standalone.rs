@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::support::member::Member;
+use crate::support::prerequisites;
 use crate::support::store::{Store, insist};
 use crate::support::subnet;
 use crate::support::three_members::Trio;
@@ -153,7 +154,7 @@ fn the_last_of_three_is_forced_to_be_alone() {
 
 /// What a member answers over JSON: the status, and the body.
 fn ask(url: &str, headers: &[&str], body: Option<&str>) -> (u16, String) {
-    let mut command = Command::new("curl");
+    let mut command = Command::new(prerequisites::program("curl"));
     command.args(["-sS", "-w", "\n%{http_code}", "--max-time", "120"]);
     for header in headers {
         command.args(["-H", header]);
@@ -297,7 +298,8 @@ fn a_binary_that_is_called_etcd_is_one() {
         member.log().contains("completed auto compaction").then_some(())
     });
     let get = |url: &str| {
-        let output = Command::new("curl").args(["-sS", url]).output().unwrap();
+        let output =
+            Command::new(prerequisites::program("curl")).args(["-sS", url]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     assert!(get(&format!("{metrics}/metrics")).contains("etcd_server_has_leader 1"));
@@ -354,7 +356,7 @@ fn clients_and_peers_show_certificates() {
     insist("a write", || store.put("a", "1"));
     assert_eq!(store.members().unwrap().1.len(), 2);
     let curl = |more: &[&str]| {
-        let mut command = Command::new("curl");
+        let mut command = Command::new(prerequisites::program("curl"));
         command.args(["-sS", "--cacert", &text("ca.crt")]).args(more);
         command.arg(format!("https://{first}:2379/version")).output().unwrap()
     };
@@ -395,7 +397,7 @@ fn certificates_are_made_when_there_are_none() {
     let mut member = Member::start(BINARY.as_ref(), directory.path(), &arguments, &[]);
     member.ready();
     let cert = directory.path().join("auto.etcd/fixtures/client/cert.pem");
-    let output = Command::new("curl")
+    let output = Command::new(prerequisites::program("curl"))
         .args(["-sS", "--cacert", cert.to_str().unwrap(), &format!("{client}/health")])
         .output()
         .unwrap();

@@ -27,7 +27,7 @@ fn refused(output: &Output, code: i32, words: &[&str]) {
 
 #[test]
 fn what_goes_wrong_is_named_and_mended() {
-    let Some(mut fleet) = Fleet::boot(&HOSTS) else { return };
+    let mut fleet = Fleet::boot(&HOSTS);
     fleet.groups.insert("servers", vec!["server1".to_owned()]);
     fleet.groups.insert("agents", vec!["agent1".to_owned()]);
     wrong_machines(&fleet);

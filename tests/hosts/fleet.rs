@@ -34,9 +34,9 @@ pub struct Fleet {
 pub type Wanted = (&'static str, u8, Login);
 
 impl Fleet {
-    /// Boots machines and waits until all are up; `None` where there can be none.
-    pub fn boot(wanted: &[Wanted]) -> Option<Self> {
-        Some(Self::boot_in(Network::new(tree()?), wanted))
+    /// Boots machines and waits until all are up.
+    pub fn boot(wanted: &[Wanted]) -> Self {
+        Self::boot_in(Network::new(tree()), wanted)
     }
 
     /// Boots machines in this network and waits until all are up.

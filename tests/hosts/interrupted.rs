@@ -71,7 +71,7 @@ struct Bench {
 #[test]
 fn disturbed_by_a_dead_host_or_link_and_run_again_verbs_end_well() {
     in_a_thread(|| {
-        let Some(mut fleet) = Fleet::boot(&HOSTS) else { return };
+        let mut fleet = Fleet::boot(&HOSTS);
         fleet.network.enter();
         fleet.groups.insert("servers", SERVERS.map(str::to_owned).to_vec());
         let builds = ["k3sup-rs-a", "k3sup-rs-b"].map(|name| fleet.network.dir.path().join(name));

@@ -8,6 +8,7 @@ use crate::fleet::{Fleet, Wanted};
 use crate::machines::{Login, Network, tree};
 use crate::pods;
 use crate::support::drill::verdict;
+use crate::support::prerequisites;
 use crate::support::{shown, wait_for};
 
 const HOSTS: [Wanted; 5] = [
@@ -33,19 +34,10 @@ pub fn node_flags() -> String {
 pub const SERVER_FLAGS: &str = "--disable=coredns --disable=traefik --disable=metrics-server \
     --disable=local-storage --disable=servicelb --disable-network-policy";
 
-/// Returns the file that an environment variable names, or says that the test is skipped.
-pub fn required(variable: &str, what: &str) -> Option<String> {
-    let path = std::env::var(variable).ok();
-    if path.is_none() {
-        eprintln!("SKIPPED: {variable} does not name {what}");
-    }
-    path
-}
-
 /// Boots machines that can run pods, with an inventory for the real K3s. Hosts get their group by their name.
-pub fn fleet(hosts: &[Wanted]) -> Option<Fleet> {
-    let binary = required("K3SUP_TEST_K3S", "a K3s binary")?;
-    let tree = tree()?;
+pub fn fleet(hosts: &[Wanted]) -> Fleet {
+    let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
+    let tree = tree();
     let mut network = Network::new(tree.clone());
     network.runs_pods = true;
     let images = pods::image_archive(&tree, network.dir.path());
@@ -67,12 +59,12 @@ pub fn fleet(hosts: &[Wanted]) -> Option<Fleet> {
             pods::prepare(&fleet, name);
         }
     }
-    Some(fleet)
+    fleet
 }
 
 #[test]
-fn a_real_k3s_lives_on_real_hosts() {
-    let Some(fleet) = fleet(&HOSTS) else { return };
+fn manual_a_real_k3s_lives_on_real_hosts() {
+    let fleet = fleet(&HOSTS);
     fleet.ok("up", &["--yes"]);
     fleet.wait_ready(4);
     let second = fleet.ok("up", &["--yes"]);

@@ -3,9 +3,10 @@
 use k3sup_rs::rpc::client::TlsFiles;
 
 use crate::fleet::Fleet;
-use crate::k3s::{fleet, required};
+use crate::k3s::fleet;
 use crate::machines::Login;
 use crate::pods;
+use crate::support::prerequisites;
 use crate::support::store::Store;
 use crate::support::{shown, wait_for};
 
@@ -22,13 +23,9 @@ fn kubectl(fleet: &Fleet, line: &str) -> String {
 }
 
 #[test]
-fn real_k3s_survives_faults() {
-    let Some(newer) = required("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to") else {
-        return;
-    };
-    let Some(fleet) = fleet(&[("server1", 11, Login::Root), ("agent1", 21, Login::Root)]) else {
-        return;
-    };
+fn manual_real_k3s_survives_faults() {
+    let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
+    let fleet = fleet(&[("server1", 11, Login::Root), ("agent1", 21, Login::Root)]);
     up_fails_while_no_pod_can_start(&fleet);
     a_full_store_is_diagnosed_and_repaired(&fleet);
     a_refused_drain_changes_nothing(&fleet, &newer);

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::fleet::{Fleet, Wanted};
-use crate::k3s::{SERVER_FLAGS, fleet, node_flags, required};
+use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
 use crate::machines::{Login, NET};
 use crate::pods;
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, edit, ok};
+use crate::support::prerequisites;
 use crate::support::{shown, wait_for};
 
 const HOSTS: [Wanted; 4] = [
@@ -33,15 +34,15 @@ struct RealCluster {
 
 impl RealCluster {
     /// Boots the machines; nothing is installed yet.
-    fn boot() -> Option<Self> {
+    fn boot() -> Self {
         let binaries = (
-            required("K3SUP_TEST_K3S", "a K3s binary")?,
-            required("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to")?,
+            prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary"),
+            prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to"),
         );
-        let fleet = fleet(&HOSTS)?;
+        let fleet = fleet(&HOSTS);
         let inventory = fleet.inventory().into();
         let (data_dir, resource_version) = ("/var/lib/rancher/k3s", RefCell::default());
-        Some(Self { fleet, inventory, data_dir, binaries, resource_version })
+        Self { fleet, inventory, data_dir, binaries, resource_version }
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -158,16 +159,16 @@ impl Hosts for RealCluster {
 }
 
 #[test]
-fn real_k3s_made_by_up() {
-    let Some(cluster) = RealCluster::boot() else { return };
+fn manual_real_k3s_made_by_up() {
+    let cluster = RealCluster::boot();
     ok(&cluster, &["up", "--yes"]);
     cluster.run_lifecycle();
 }
 
 #[test]
-fn real_k3s_made_by_the_installer() {
-    let Some(installer) = required("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh") else { return };
-    let Some(mut cluster) = RealCluster::boot() else { return };
+fn manual_real_k3s_made_by_the_installer() {
+    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
+    let mut cluster = RealCluster::boot();
     cluster.data_dir = "/data/k3s";
     let images = cluster.file("busybox.tar");
     for host @ (name, ..) in HOSTS {
@@ -220,12 +221,10 @@ fn real_k3s_made_by_the_installer() {
 }
 
 #[test]
-fn real_k3s_made_by_k3s_ansible() {
-    let Some(installer) = required("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh") else { return };
-    let Some(checkout) = required("K3SUP_TEST_K3S_ANSIBLE", "a checkout of k3s-ansible") else {
-        return;
-    };
-    let Some(mut cluster) = RealCluster::boot() else { return };
+fn manual_real_k3s_made_by_k3s_ansible() {
+    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
+    let checkout = prerequisites::variable("K3SUP_TEST_K3S_ANSIBLE", "a checkout of k3s-ansible");
+    let mut cluster = RealCluster::boot();
     let airgap = cluster.file("airgap");
     std::fs::create_dir(&airgap).expect("a directory");
     let images = cluster.file("busybox.tar");

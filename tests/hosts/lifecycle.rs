@@ -36,7 +36,7 @@ fn trees(fleet: &Fleet) -> BTreeMap<String, Tree> {
 
 #[test]
 fn a_cluster_lives_on_real_hosts() {
-    let Some(mut fleet) = Fleet::boot(&HOSTS) else { return };
+    let mut fleet = Fleet::boot(&HOSTS);
     fleet.groups.insert("servers", SERVERS.map(str::to_owned).to_vec());
     fleet.groups.insert("agents", vec!["agent1".to_owned()]);
     fleet.groups.insert("loadbalancers", vec!["lb1".to_owned()]);

@@ -1,7 +1,7 @@
 //! Machines for tests: systemd-nspawn on a bridge in a network namespace of their own. Knows
 //! nothing of the product.
 //!
-//! The tree that they boot from is made by `.ci/hosts`; each machine has a writable layer above it,
+//! The tree that they boot from is made by `cargo xtask tools`; each machine has a writable layer above it,
 //! in memory. Nothing outside the namespace and a temporary directory is touched.
 
 use std::fs;
@@ -69,17 +69,16 @@ pub struct Machine {
     group: Group,
 }
 
-/// The tree, when machines can be had here. Says why not; where the variable is set they must be.
-pub fn tree() -> Option<PathBuf> {
+/// Returns the root file system that machines boot from.
+pub fn tree() -> PathBuf {
     let Some(tree) = std::env::var_os(TREE_VARIABLE).map(PathBuf::from) else {
-        eprintln!(
-            "SKIPPED: {TREE_VARIABLE} names no tree to boot; as root: {TREE_VARIABLE}=$(.ci/hosts target/hosts)"
+        panic!(
+            "{TREE_VARIABLE} is not set: run `cargo xtask test`, which builds the root file system and sets it"
         );
-        return None;
     };
     assert!(tree.join("lib/systemd/systemd").exists(), "{} is no tree to boot", tree.display());
     assert!(rustix::process::geteuid().is_root(), "machines need root");
-    Some(tree.canonicalize().expect("a path"))
+    tree.canonicalize().expect("a path")
 }
 
 /// Runs a program to its end, which must be a good one.

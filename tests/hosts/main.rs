@@ -1,6 +1,6 @@
 //! Real hosts: systemd, OpenSSH, sudo and HAProxy of Debian, in systemd-nspawn machines.
 //!
-//! They need root, and the tree that `.ci/hosts` makes: where there is none, tests say SKIPPED.
+//! They need root, and the root file system that `cargo xtask tools` builds. `cargo xtask test` runs them.
 
 #![allow(
     clippy::expect_used,

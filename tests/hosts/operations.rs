@@ -49,7 +49,7 @@ fn lose_disk(fleet: &mut Fleet, name: &str) {
 #[test]
 fn every_verb_on_real_hosts() {
     in_a_thread(|| {
-        let Some(mut fleet) = Fleet::boot(&HOSTS) else { return };
+        let mut fleet = Fleet::boot(&HOSTS);
         fleet.network.enter();
         set_servers(&mut fleet, &SERVERS);
         fleet.groups.insert("agents", vec!["agent1".to_owned()]);

@@ -25,14 +25,14 @@ pub(crate) struct Node<'a> {
 }
 
 impl Others {
-    pub(crate) fn new(servers: usize, agents: usize) -> Option<Self> {
-        let lab = crate::support::k3s::lab(servers, agents, "")?;
+    pub(crate) fn new(servers: usize, agents: usize) -> Self {
+        let lab = crate::support::k3s::lab(servers, agents, "");
         let ping = lab.dir.path().join("ping.yml");
         std::fs::write(&ping, "- hosts: all\n  tasks:\n    - ping:\n").unwrap();
         lab.ok(["play", ping.to_str().unwrap(), "-i", lab.inventory_path(), "--yes"]);
         let adopted = lab.dir.path().join("adopted.yaml").to_str().unwrap().to_owned();
         std::fs::create_dir(lab.dir.path().join(".ssh")).unwrap();
-        Some(Self { lab, adopted })
+        Self { lab, adopted }
     }
 
     /// Installs K3s on a host as K3s's own installer does, starts it, and waits until its node is `Ready`.
@@ -190,7 +190,7 @@ impl Others {
 
 #[test]
 fn a_cluster_of_k3s_own_installer() {
-    let Some(others) = Others::new(3, 2) else { return };
+    let others = Others::new(3, 2);
     let first = format!("https://{}:6443", others.lab.server_address(1));
     let environment = "K3S_TOKEN='s3cret'\n";
     let common = ["--tls-san", "api.example.com", "--disable", "traefik,servicelb"];
@@ -240,7 +240,7 @@ fn a_cluster_of_k3s_own_installer() {
 
 #[test]
 fn a_cluster_of_k3s_ansible() {
-    let Some(others) = Others::new(3, 2) else { return };
+    let others = Others::new(3, 2);
     crate::support::k3s::certify(&others.lab);
     std::fs::write(others.lab.host_dir("server3").join("fake-k3s-unlabelled"), "").unwrap();
     let address = others.lab.server_address(1);
@@ -276,7 +276,7 @@ fn a_cluster_of_k3s_ansible() {
 
 #[test]
 fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
-    let Some(others) = Others::new(3, 2) else { return };
+    let others = Others::new(3, 2);
     let url = format!("https://{}:6443", others.lab.server_address(1));
     let first = ["--cluster-init", "--tls-san", "10.0.0.1"];
     let environment = "K3S_TOKEN=s3cret\n";
@@ -326,7 +326,7 @@ fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
 
 #[test]
 fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
-    let Some(lab) = crate::support::k3s::lab(3, 0, "") else { return };
+    let lab = crate::support::k3s::lab(3, 0, "");
     lab.up(&[]);
     for host in ["server1", "server2", "server3"] {
         lab.lab("stop", host);
@@ -344,7 +344,7 @@ fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
 
 #[test]
 fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
-    let Some(others) = Others::new(1, 0) else { return };
+    let others = Others::new(1, 0);
     let agent_token = others.lab.host_dir("server1").join("etc/rancher/k3s/agent-token");
     std::fs::create_dir_all(agent_token.parent().unwrap()).unwrap();
     std::fs::write(&agent_token, "of-agents\n").unwrap();

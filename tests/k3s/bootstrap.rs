@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::support::k3s::{beside, lab, state};
+use crate::support::prerequisites;
 use crate::support::{Lab, shown, wait_for};
 use serde_json::Value;
 
@@ -41,7 +42,7 @@ fn kill_and_wipe(lab: &Lab, host: &str, directories: &[&str]) {
 fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     let vars = "    tls_san: [api.example.com]\n    config: {flannel-backend: none, node-label: [zone=a]}\n    \
                 dedicated_control_plane: true\n    k3s_registries: {mirrors: {docker.io: {endpoint: [https://r]}}}\n";
-    let Some(lab) = lab(3, 1, vars) else { return };
+    let lab = lab(3, 1, vars);
     lab.refused("up", &["--check", "--diff"], 7);
     lab.up(&[]);
     let nodes = lab.ok(["nodes", "-i", lab.inventory_path()]);
@@ -100,7 +101,7 @@ fn private_and_complete(lab: &Lab) {
 
 #[test]
 fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
-    let Some(lab) = lab(3, 1, "") else { return };
+    let lab = lab(3, 1, "");
     lab.up(&[]);
     let before = members(&lab);
     kill_and_wipe(&lab, "server1", &["var/lib/rancher", "etc", "usr"]);
@@ -122,7 +123,7 @@ fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
 
 #[test]
 fn all_servers_that_are_down_with_data_start_together() {
-    let Some(lab) = lab(3, 0, "") else { return };
+    let lab = lab(3, 0, "");
     lab.up(&[]);
     for host in ["server1", "server2", "server3"] {
         lab.lab("kill", host);
@@ -134,7 +135,7 @@ fn all_servers_that_are_down_with_data_start_together() {
 
 #[test]
 fn a_failed_join_is_diagnosed_from_the_log() {
-    let Some(lab) = lab(1, 0, "") else { return };
+    let lab = lab(1, 0, "");
     lab.up(&[]);
     // A second server with another person's token.
     add_servers(&lab, &[2]);
@@ -154,7 +155,7 @@ fn a_failed_join_is_diagnosed_from_the_log() {
 
 #[test]
 fn what_cannot_work_is_refused_before_a_host_is_touched() {
-    let Some(lab) = lab(1, 0, "") else { return };
+    let lab = lab(1, 0, "");
     for (line, code, expected) in [
         ("    config: {cluster-init: true}\n", 5, "no second cluster"),
         ("    datastore_endpoint: etcd\n", 5, "must be like postgres://"),
@@ -178,7 +179,7 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
 
 #[test]
 fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
-    let Some(lab) = lab(2, 0, "") else { return };
+    let lab = lab(2, 0, "");
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let other = "server1: {config: {cluster-cidr: 10.50.0.0/16}, ";
     std::fs::write(&lab.inventory, text.replacen("server1: {", other, 1)).unwrap();
@@ -204,7 +205,7 @@ fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
 
 #[test]
 fn a_single_server_on_sqlite_becomes_three_with_etcd() {
-    let Some(lab) = lab(1, 0, "") else { return };
+    let lab = lab(1, 0, "");
     lab.up(&[]);
     // As if it had been started alone, without a word of other servers.
     lab.lab("stop", "server1");
@@ -254,7 +255,7 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
 #[test]
 fn an_external_datastore_has_no_founder_and_no_members() {
     let vars = "    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n";
-    let Some(lab) = lab(2, 1, vars) else { return };
+    let lab = lab(2, 1, vars);
     lab.up(&[]);
     assert_eq!(state(&lab)["founded"], 1);
     assert_eq!(members(&lab).len(), 0);
@@ -278,7 +279,7 @@ fn images(lab: &Lab) -> Vec<u8> {
 
 #[test]
 fn the_kubeconfig_is_fetched_and_merged() {
-    let Some(lab) = lab(1, 0, "    api_endpoint: api.example.com\n") else { return };
+    let lab = lab(1, 0, "    api_endpoint: api.example.com\n");
     let images = images(&lab);
     lab.up(&[]);
     let pushed = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/images/images.tar");
@@ -300,7 +301,7 @@ fn the_kubeconfig_is_fetched_and_merged() {
 
 #[test]
 fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
-    let Some(lab) = lab(3, 1, "") else { return };
+    let lab = lab(3, 1, "");
     lab.up(&[]);
     lab.ok(["reset", "-i", lab.inventory_path(), "--yes", "--limit", "agent1,server3"]);
     for host in ["server1", "server2", "server3"] {
@@ -325,13 +326,9 @@ fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
 
 /// With a real K3s that can run without containers: one server, its API and its store.
 #[test]
-fn a_real_k3s_comes_up() {
-    let Some(binary) = std::env::var_os("K3SUP_TEST_K3S") else {
-        eprintln!("SKIPPED: K3SUP_TEST_K3S does not name a K3s binary");
-        return;
-    };
+fn manual_a_real_k3s_comes_up() {
+    let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
     let lab = Lab::new(1, 0);
-    let binary = binary.to_string_lossy();
     lab.say(&format!(
         "    distribution: k3s\n    k3s_binary: {binary}\n    config: {{disable-agent: true}}\n"
     ));

@@ -12,11 +12,11 @@ const ENCRYPTED: &str = "    config: {secrets-encryption: true}\n";
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
 /// Returns a running lab of three servers with this K3s version and encrypted Secrets.
-fn encrypted_cluster(version: &str) -> Option<Lab> {
-    let lab = k3s::lab_of_version(version, 3, 0, ENCRYPTED)?;
+fn encrypted_cluster(version: &str) -> Lab {
+    let lab = k3s::lab_of_version(version, 3, 0, ENCRYPTED);
     k3s::certify(&lab);
     lab.up(&[]);
-    Some(lab)
+    lab
 }
 
 /// Runs `k3s secrets-encrypt` on a host, as an interrupted run would have, and returns its output.
@@ -54,7 +54,7 @@ fn server_starts(lab: &Lab) -> Vec<Value> {
 
 #[test]
 fn enable_keeps_the_configuration_of_an_adopted_cluster() {
-    let Some(others) = Others::new(3, 0) else { return };
+    let others = Others::new(3, 0);
     let joins = format!("server: https://{}:6443\n", others.lab.server_address(1));
     let configs = ["cluster-init: true\n", &joins, &joins]
         .map(|entry| format!("{entry}token: s3cret\ndisable: traefik\n"));
@@ -77,7 +77,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
 
 #[test]
 fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_address() {
-    let Some(others) = Others::new(1, 0) else { return };
+    let others = Others::new(1, 0);
     k3s::certify(&others.lab);
     let data_dir = others.lab.host_dir("server1").join("srv/k3s");
     let flags = [
@@ -110,7 +110,7 @@ fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_add
 
 #[test]
 fn an_interrupted_enable_is_completed_when_the_first_server_runs_only_etcd() {
-    let Some(lab) = k3s::lab(3, 0, "") else { return };
+    let lab = k3s::lab(3, 0, "");
     lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
     lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
     lab.replace_in_inventory("server3: {", "server3: {server_role: control-plane, ");
@@ -135,7 +135,7 @@ fn an_interrupted_enable_is_completed_when_the_first_server_runs_only_etcd() {
 #[test]
 fn no_server_is_restarted_while_secrets_are_being_reencrypted() {
     // Until the end of a rotation, this version has the new key on one disk only.
-    let Some(lab) = encrypted_cluster("v1.34.1+k3s1") else { return };
+    let lab = encrypted_cluster("v1.34.1+k3s1");
     slow_down_reencryption(&lab, 4);
     let interrupted = run_on_host(&lab, "server2", "rotate-keys");
     assert!(interrupted.contains("deadline exceeded"), "{interrupted}");
@@ -159,7 +159,7 @@ fn no_server_is_restarted_while_secrets_are_being_reencrypted() {
 
 #[test]
 fn a_rotation_that_k3s_abandoned_is_not_followed_by_another() {
-    let Some(lab) = encrypted_cluster(k3s::VERSION) else { return };
+    let lab = encrypted_cluster(k3s::VERSION);
     slow_down_reencryption(&lab, 1000);
     run_on_host(&lab, "server2", "rotate-keys");
     lab.lab("kill", "server2");
@@ -176,7 +176,7 @@ fn a_rotation_that_k3s_abandoned_is_not_followed_by_another() {
 
 #[test]
 fn rotations_are_refused_where_servers_copy_a_peers_disk() {
-    let Some(lab) = encrypted_cluster("v1.31.6+k3s1") else { return };
+    let lab = encrypted_cluster("v1.31.6+k3s1");
     let starts = server_starts(&lab);
     for command in [["secrets-encrypt", "rotate-keys"], ["certificate", "rotate-ca"]] {
         let refused = lab.verb(&command);
@@ -189,7 +189,7 @@ fn rotations_are_refused_where_servers_copy_a_peers_disk() {
 
 #[test]
 fn a_single_old_server_rotates_its_key_but_not_with_a_broken_rotate_ca() {
-    let Some(lab) = k3s::lab_of_version("v1.31.1+k3s1", 1, 0, ENCRYPTED) else { return };
+    let lab = k3s::lab_of_version("v1.31.1+k3s1", 1, 0, ENCRYPTED);
     lab.up(&[]);
     lab.verb_ok(&["secrets-encrypt", "rotate-keys"]);
     assert_eq!(state(&lab)["key_rotations"], 1);
@@ -199,7 +199,7 @@ fn a_single_old_server_rotates_its_key_but_not_with_a_broken_rotate_ca() {
 
 #[test]
 fn no_command_restarts_a_server_while_it_re_encrypts() {
-    let Some(lab) = k3s::lab(1, 0, ENCRYPTED) else { return };
+    let lab = k3s::lab(1, 0, ENCRYPTED);
     lab.up(&[]);
     let newer = k3s::Release::of("v1.36.4+k3s1").write(&lab.dir.path().join("newer/k3s"));
     let changed_setting = r#"{"config": {"secrets-encryption": true, "debug": true}}"#;

@@ -13,14 +13,14 @@ struct Home {
 }
 
 impl Home {
-    fn new() -> Option<Self> {
-        let lab = k3s::lab(2, 2, "")?;
+    fn new() -> Self {
+        let lab = k3s::lab(2, 2, "");
         lab.ok(["exec", "-i", lab.inventory_path(), "--", "true"]);
         std::fs::create_dir(lab.dir.path().join(".ssh")).unwrap();
         let key = lab.dir.path().join("labs").join(&lab.name).join("client_key");
         let key = key.display().to_string();
         let login = ["--ssh-port".to_owned(), "2222".to_owned(), "--ssh-key".to_owned(), key];
-        Some(Self { lab, login })
+        Self { lab, login }
     }
 
     /// Runs a verb as a person whose home is the lab's directory.
@@ -43,7 +43,7 @@ impl Home {
 
 #[test]
 fn a_server_two_agents_and_one_more_server() {
-    let Some(home) = Home::new() else { return };
+    let home = Home::new();
     let (first, second) = (home.lab.server_address(1), home.lab.server_address(2));
     let agent = format!("{}.21", home.lab.net);
     let binary = format!("k3s_binary={}", k3s::fake());

@@ -16,13 +16,9 @@ struct FakeCluster {
 }
 
 impl FakeCluster {
-    fn new() -> Option<Self> {
-        let hosts = Others::new(3, 1)?;
-        Some(Self {
-            inventory: hosts.lab.inventory.clone(),
-            hosts,
-            data_dir: "var/lib/rancher/k3s",
-        })
+    fn new() -> Self {
+        let hosts = Others::new(3, 1);
+        Self { inventory: hosts.lab.inventory.clone(), hosts, data_dir: "var/lib/rancher/k3s" }
     }
 
     fn adopt_and_run(mut self) {
@@ -80,14 +76,14 @@ impl Hosts for FakeCluster {
 
 #[test]
 fn a_cluster_made_by_up() {
-    let Some(mut cluster) = FakeCluster::new() else { return };
+    let mut cluster = FakeCluster::new();
     ok(&cluster, &["up", "--yes"]);
     k3s_lifecycle::run(&mut cluster);
 }
 
 #[test]
 fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
-    let Some(mut cluster) = FakeCluster::new() else { return };
+    let mut cluster = FakeCluster::new();
     cluster.data_dir = "data/k3s";
     let lab = &cluster.hosts.lab;
     let url = format!("https://{}.111:6443", lab.net);
@@ -114,7 +110,7 @@ fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
 
 #[test]
 fn a_cluster_with_its_server_url_in_the_configuration_file() {
-    let Some(cluster) = FakeCluster::new() else { return };
+    let cluster = FakeCluster::new();
     install_as_k3s_ansible(&cluster.hosts);
     cluster.adopt_and_run();
 }

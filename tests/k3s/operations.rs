@@ -42,7 +42,7 @@ fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
 #[test]
 fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
     let setting = "    snapshot: {monitor: {image: registry.example.com/busybox}}\n";
-    let Some(lab) = lab(2, 0, setting) else { return };
+    let lab = lab(2, 0, setting);
     let manifest = |server: &str| {
         let name = "var/lib/rancher/k3s/server/manifests/k3sup-snapshot-monitor.yaml";
         lab.host_dir(server).join(name)
@@ -113,7 +113,7 @@ fn certificates_are_made_anew(lab: &Lab) {
 
 #[test]
 fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
-    let Some(lab) = lab(3, 1, "") else { return };
+    let lab = lab(3, 1, "");
     // K3s called members after their hosts once, and they keep their names.
     let hostname = lab.host_dir("server2").join("fake-k3s-hostname");
     std::fs::create_dir_all(lab.host_dir("server2")).unwrap();
@@ -179,7 +179,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
 
 #[test]
 fn replace_waits_for_a_server_that_is_restarting() {
-    let Some(lab) = lab(3, 0, "") else { return };
+    let lab = lab(3, 0, "");
     lab.up(&[]);
     // The second server is dead and the first is down for a moment: the third has no quorum.
     lab.lab("kill", "server2");

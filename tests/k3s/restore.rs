@@ -64,7 +64,7 @@ fn take_aside(lab: &Lab, host: &str) -> usize {
 
 #[test]
 fn a_lost_quorum_is_recovered_and_that_is_undone() {
-    let Some(lab) = lab(3, 1, "") else { return };
+    let lab = lab(3, 1, "");
     lab.up(&[]);
     kubectl(&lab, "server1", &["create", "configmap", "both"]);
     lab.refused("recover", &[], 6);
@@ -114,7 +114,7 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     // S3 by K3s's own settings: the reset must not look for the file there.
     let s3 =
         "    config: {etcd-s3: true, etcd-s3-bucket: b, etcd-s3-endpoint: 'http://127.0.0.1:9/'}\n";
-    let Some(lab) = lab(3, 1, s3) else { return };
+    let lab = lab(3, 1, s3);
     lab.up(&[]);
     let settings = lab.host_dir("server1").join("etc/rancher/k3s/config.yaml");
     let settings = std::fs::read_to_string(settings).unwrap();
@@ -178,14 +178,14 @@ fn upload(s3: &S3, file: &Path) {
 
 #[test]
 fn a_snapshot_in_s3_is_fetched_and_restored() {
-    let Some(s3) = S3::start() else { return };
+    let s3 = S3::start();
     let vars = format!(
         "    snapshot: {{s3: {{endpoint: '{}', bucket: {}, folder: k3s, insecure: true, access_key: key, \
          secret_key: hunter2}}}}\n",
         s3.endpoint(),
         s3.bucket
     );
-    let Some(lab) = lab(3, 0, &vars) else { return };
+    let lab = lab(3, 0, &vars);
     lab.up(&[]);
     kubectl(&lab, "server1", &["create", "configmap", "saved"]);
     let file = snapshot(&lab, "mine");
@@ -209,7 +209,7 @@ fn a_snapshot_in_s3_is_fetched_and_restored() {
 
 #[test]
 fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
-    let Some(lab) = lab(3, 0, "") else { return };
+    let lab = lab(3, 0, "");
     lab.up(&["--limit", "server1", "--skip-preflight"]);
     kubectl(&lab, "server1", &["create", "configmap", "one"]);
     let file = zipped(&snapshot(&lab, "single"));
@@ -225,7 +225,7 @@ fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
 #[test]
 fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     let mut random = Random::new();
-    let Some(lab) = lab(3, 1, "") else { return };
+    let lab = lab(3, 1, "");
     lab.up(&[]);
     kubectl(&lab, "server1", &["create", "configmap", "saved"]);
     let file = snapshot(&lab, "mine");

@@ -50,15 +50,15 @@ fn files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Returns an adopted cluster with a snapshot, and an object that is newer than the snapshot.
-fn adopted_cluster() -> Option<Others> {
-    let others = Others::new(3, 1)?;
+fn adopted_cluster() -> Others {
+    let others = Others::new(3, 1);
     k3s::certify(&others.lab);
     install_as_k3s_ansible(&others);
     others.adopt_with_fake();
     create(&others.lab, "saved");
     others.ok(&["snapshot", "save", "-i", &others.adopted]);
     create(&others.lab, "later");
-    Some(others)
+    others
 }
 
 #[track_caller]
@@ -70,7 +70,7 @@ fn fails(others: &Others, args: &[&str], code: i32) -> String {
 
 #[test]
 fn settings_that_cannot_work_are_refused_before_anything_stops() {
-    let Some(others) = adopted_cluster() else { return };
+    let others = adopted_cluster();
     let (lab, processes) = (&others.lab, others.processes());
     let config = |host: &str| lab.host_dir(host).join("etc/rancher/k3s/config.yaml");
     let restore = ["restore", "--snapshot", "latest"];
@@ -113,7 +113,7 @@ fn settings_that_cannot_work_are_refused_before_anything_stops() {
 
 #[test]
 fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
-    let Some(others) = adopted_cluster() else { return };
+    let others = adopted_cluster();
     let lab = &others.lab;
     let (before, agent) = (files(lab), state(lab)["alive"]["agent1"].clone());
     // The restore also replaces the first server's binary.
@@ -144,7 +144,7 @@ fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
 
 #[test]
 fn a_rollback_leaves_empty_hosts_empty() {
-    let Some(lab) = k3s::lab(1, 0, "") else { return };
+    let lab = k3s::lab(1, 0, "");
     lab.up(&[]);
     lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
     lab.ok([
@@ -168,7 +168,7 @@ fn a_rollback_leaves_empty_hosts_empty() {
 
 /// Restores the snapshot after `rotate`, and rolls that back. Each time all nodes must be able to start again.
 fn restore_across(rotate: &[&str]) {
-    let Some(others) = adopted_cluster() else { return };
+    let others = adopted_cluster();
     let lab = &others.lab;
     let tokens = || {
         SERVERS.map(|host| std::fs::read_to_string(server_dir(lab, host).join("token")).unwrap())
@@ -203,7 +203,7 @@ fn a_restore_goes_across_a_ca_rotation() {
 
 #[test]
 fn a_restore_goes_across_enabling_and_rotating_encryption() {
-    let Some(lab) = k3s::lab(3, 0, "") else { return };
+    let lab = k3s::lab(3, 0, "");
     let keys = || {
         let read = |host| {
             std::fs::read_to_string(server_dir(&lab, host).join("cred/encryption-config.json"))
@@ -234,7 +234,7 @@ fn a_restore_goes_across_enabling_and_rotating_encryption() {
 
 #[test]
 fn an_unreachable_agent_does_not_keep_the_servers_fenced() {
-    let Some(others) = adopted_cluster() else { return };
+    let others = adopted_cluster();
     others.lab.lab("kill", "agent1");
     let output = others.ok(&["restore", "--snapshot", "latest", "-i", &others.adopted, "--yes"]);
     assert!(output.contains("k3sup-rs up --limit agent1"), "{output}");

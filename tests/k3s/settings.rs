@@ -22,7 +22,7 @@ fn encrypt<'a>(lab: &'a Lab, verb: &'a str) -> [&'a str; 5] {
 
 #[test]
 fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
-    let Some(lab) = k3s::lab(3, 0, "") else { return };
+    let lab = k3s::lab(3, 0, "");
     lab.up(&[]);
     assert_eq!(encryption(&lab)["enable"], Value::Null);
     let rotate = lab.run(encrypt(&lab, "rotate-keys"));
@@ -57,7 +57,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
 #[test]
 fn the_kubelet_gets_its_settings() {
     let vars = "    kubelet_config: {maxPods: 250}\n";
-    let Some(lab) = k3s::lab(1, 1, vars) else { return };
+    let lab = k3s::lab(1, 1, vars);
     lab.up(&[]);
     let path = "var/lib/rancher/k3s/agent/etc/kubelet.conf.d/50-k3sup.conf";
     for host in ["server1", "agent1"] {
@@ -74,7 +74,7 @@ fn the_kubelet_gets_its_settings() {
 
 #[test]
 fn servers_keep_the_store_or_run_the_api() {
-    let Some(lab) = k3s::lab(3, 1, "") else { return };
+    let lab = k3s::lab(3, 1, "");
     lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
     lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
     lab.replace_in_inventory("server3: {", "server3: {server_role: control-plane, ");
@@ -98,7 +98,7 @@ fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
     let s3 = "bucket: b, access_key: a, secret_key: s, endpoint: 'http://127.0.0.1:1/', \
               skip_ssl_verify: true, config_secret: k3s-s3";
     let vars = format!("    snapshot: {{s3: {{{s3}}}}}\n");
-    let Some(lab) = k3s::lab(1, 0, &vars) else { return };
+    let lab = k3s::lab(1, 0, &vars);
     lab.up(&[]);
     let there = |lab: &Lab| {
         let state = state(lab);
@@ -145,7 +145,7 @@ fn refused_before_a_restart(lab: &Lab, host: &str, config: &str) -> String {
 
 #[test]
 fn a_setting_of_a_newer_k3s_works_and_a_typo_does_not() {
-    let Some(lab) = k3s::lab_of_version("v1.99.0+k3s1", 1, 1, "") else { return };
+    let lab = k3s::lab_of_version("v1.99.0+k3s1", 1, 1, "");
     lab.up(&[]);
     // A server would skip the typo, and an agent would exit.
     let typo = refused_before_a_restart(&lab, "server1", "{flanel-backend: none}");
@@ -161,7 +161,7 @@ fn a_setting_of_a_newer_k3s_works_and_a_typo_does_not() {
 
 #[test]
 fn a_setting_that_an_old_server_would_exit_on_is_refused() {
-    let Some(lab) = k3s::lab_of_version("v1.21.3+k3s1", 1, 0, "") else { return };
+    let lab = k3s::lab_of_version("v1.21.3+k3s1", 1, 0, "");
     lab.up(&[]);
     let output =
         refused_before_a_restart(&lab, "server1", "{etcd-arg: [a=b], disable-agent: false}");
@@ -172,7 +172,7 @@ fn a_setting_that_an_old_server_would_exit_on_is_refused() {
 #[test]
 fn a_setting_that_a_server_would_skip_gets_a_warning() {
     let vars = "    config: {etcd-snapshot-compress: true}\n";
-    let Some(lab) = k3s::lab_of_version("v1.22.4+k3s1", 1, 0, vars) else { return };
+    let lab = k3s::lab_of_version("v1.22.4+k3s1", 1, 0, vars);
     let output = lab.up(&[]);
     assert!(output.contains("no `etcd-snapshot-compress` and ignores it"), "{output}");
 }

@@ -14,11 +14,11 @@ use crate::support::{Lab, shown};
 const PRUNES_ON_SAVE: &str = "v1.33.5+k3s1";
 
 /// Returns a lab of this K3s version, with more variables.
-fn lab(servers: usize, version: &str, vars: &str) -> Option<Lab> {
-    let lab = k3s::lab(servers, 0, vars)?;
+fn lab(servers: usize, version: &str, vars: &str) -> Lab {
+    let lab = k3s::lab(servers, 0, vars);
     let binary = Release::of(version).write(&lab.dir.path().join("fake-k3s"));
     lab.replace_in_inventory(k3s::fake(), &binary);
-    Some(lab)
+    lab
 }
 
 /// Returns the inventory's `snapshot` with S3 at `endpoint`, and more keys of `s3`.
@@ -63,7 +63,7 @@ fn drop_in(lab: &Lab) -> String {
 #[test]
 fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
     let s3 = bucket();
-    let Some(lab) = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
+    let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
     assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
@@ -75,7 +75,7 @@ fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
 #[test]
 fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
     let s3 = bucket();
-    let Some(lab) = lab(1, PRUNES_ON_SAVE, &with_s3(&s3.endpoint, "")) else { return };
+    let lab = lab(1, PRUNES_ON_SAVE, &with_s3(&s3.endpoint, ""));
     lab.up(&[]);
     assert!(drop_in(&lab).contains("etcd-s3-retention: 8\n"), "{}", drop_in(&lab));
     fill(&s3, "on-demand", 9);
@@ -90,7 +90,7 @@ fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
 fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
     let s3 = bucket();
     let vars = with_s3(&s3.endpoint, ", config_secret: k3s-s3");
-    let Some(lab) = lab(1, PRUNES_ON_SAVE, &vars) else { return };
+    let lab = lab(1, PRUNES_ON_SAVE, &vars);
     lab.up(&[]);
     // Next to the Secret's name, the setting would make this release ignore the Secret.
     assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
@@ -106,7 +106,7 @@ fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
 #[test]
 fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
     let vars = with_s3(&format!("{}:9000", subnet::address()), ", timeout: 1s");
-    let Some(lab) = lab(1, k3s::VERSION, &vars) else { return };
+    let lab = lab(1, k3s::VERSION, &vars);
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
     assert!(is_local(&lab, "server1", &name));
@@ -115,7 +115,7 @@ fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
 
 #[test]
 fn releases_that_follow_the_server_setting_save_on_the_right_host() {
-    let Some(lab) = lab(3, "v1.30.2+k3s1", "") else { return };
+    let lab = lab(3, "v1.30.2+k3s1", "");
     lab.up(&[]);
     let (name, _) = save(&lab, &["--on", "server2"]);
     assert!(name.starts_with("on-demand-server2-") && is_local(&lab, "server2", &name), "{name}");
@@ -123,7 +123,7 @@ fn releases_that_follow_the_server_setting_save_on_the_right_host() {
 
 #[test]
 fn the_port_and_directory_come_from_the_installed_settings() {
-    let Some(lab) = lab(1, k3s::VERSION, "") else { return };
+    let lab = lab(1, k3s::VERSION, "");
     lab.up(&[]);
     let directory = lab.host_dir("server1").join("backups");
     let settings = format!("https-listen-port: 7443\netcd-snapshot-dir: {}\n", directory.display());
@@ -136,7 +136,7 @@ fn the_port_and_directory_come_from_the_installed_settings() {
 #[test]
 fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
     let s3 = bucket();
-    let Some(lab) = lab(1, "v1.21.3+k3s1", &with_s3(&s3.endpoint, "")) else { return };
+    let lab = lab(1, "v1.21.3+k3s1", &with_s3(&s3.endpoint, ""));
     lab.up(&[]);
     assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
     let (name, warnings) = save(&lab, &[]);
@@ -149,7 +149,7 @@ fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
 #[test]
 fn status_and_doctor_report_the_age_of_the_newest_snapshot() {
     let s3 = bucket();
-    let Some(lab) = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, "")) else { return };
+    let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));
     lab.up(&[]);
     let finding = || {
         let output = lab.run(["doctor", "-i", lab.inventory_path(), "--output", "json"]);

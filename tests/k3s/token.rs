@@ -18,10 +18,10 @@ const HOSTS: [&str; 4] = ["server1", "server2", "server3", "agent1"];
 const KILLED_AFTER: [usize; 4] = [1, 2, 2, 4];
 
 /// Three servers that can be asked, and an agent.
-fn lab(vars: &str) -> Option<Lab> {
-    let lab = k3s::lab(3, 1, vars)?;
+fn lab(vars: &str) -> Lab {
+    let lab = k3s::lab(3, 1, vars);
     k3s::certify(&lab);
-    Some(lab)
+    lab
 }
 
 fn rotate<'a>(lab: &'a Lab, more: &[&'a str]) -> Vec<&'a str> {
@@ -86,7 +86,7 @@ fn killed_after(lab: &Lab, args: &[&str], steps: usize) {
 
 #[test]
 fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends() {
-    let Some(lab) = lab("") else { return };
+    let lab = lab("");
     lab.up(&[]);
     whole(&lab);
     let old = token(&lab);
@@ -129,7 +129,7 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
 
 #[test]
 fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
-    let Some(lab) = lab("    agent_token: agents-only-agents-only\n") else { return };
+    let lab = lab("    agent_token: agents-only-agents-only\n");
     lab.up(&[]);
     let old = token(&lab);
     let file = lab.dir.path().join("bootstrap");
@@ -185,7 +185,7 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
 
 #[test]
 fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
-    let Some(lab) = lab("") else { return };
+    let lab = lab("");
     lab.up(&[]);
     let read =
         |host: &str, path: &str| std::fs::read_to_string(lab.host_dir(host).join(path)).unwrap();

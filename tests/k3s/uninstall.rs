@@ -61,16 +61,16 @@ fn reset_with_mounts(lab: &Lab, namespace: &Namespace) {
 
 #[test]
 fn reset_stops_at_mount_points() {
-    let Some(namespace) = Namespace::new("") else { return };
-    let Some(lab) = k3s::lab(1, 0, "") else { return };
+    let namespace = Namespace::new("");
+    let lab = k3s::lab(1, 0, "");
     lab.up(&[]);
     reset_with_mounts(&lab, &namespace);
 }
 
 #[test]
 fn reset_does_not_let_the_installers_script_empty_a_mount() {
-    let Some(namespace) = Namespace::new("") else { return };
-    let Some(others) = Others::new(1, 0) else { return };
+    let namespace = Namespace::new("");
+    let others = Others::new(1, 0);
     let config = "cluster-init: true\ntoken: s3cret\n";
     others
         .install("server1", &Node { service: "k3s", command: "server", config, ..Node::default() });
@@ -83,7 +83,7 @@ fn reset_does_not_let_the_installers_script_empty_a_mount() {
 
 #[test]
 fn reset_keeps_a_directory_that_the_configuration_file_shares() {
-    let Some(others) = Others::new(1, 0) else { return };
+    let others = Others::new(1, 0);
     let etc = others.lab.host_dir("server1").join("etc");
     write(&etc.join("k3s.conf.yaml"), "cluster-init: true\ntoken: s3cret\n");
     write(&etc.join("fstab"), "mine");

@@ -28,7 +28,7 @@ fn assert_up_fails_on_agent(lab: &Lab) {
 
 #[test]
 fn up_fails_until_a_pod_can_start_on_every_new_node() {
-    let Some(lab) = lab(1, 1, "") else { return };
+    let lab = lab(1, 1, "");
     let broken = lab.host_dir("agent1").join("fake-k3s-broken-runtime");
     std::fs::create_dir_all(lab.host_dir("agent1")).unwrap();
     std::fs::write(&broken, "").unwrap();
@@ -53,7 +53,7 @@ fn up_fails_until_a_pod_can_start_on_every_new_node() {
 #[test]
 fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
     // This K3s has an API server, so these probes go over HTTPS and the others through kubectl.
-    let Some(lab) = crate::k3s::verify::lab(1, 1) else { return };
+    let lab = crate::k3s::verify::lab(1, 1);
     lab.up(&[]);
     std::fs::write(lab.host_dir("agent1").join("fake-k3s-stuck-pod"), "").unwrap();
     assert!(lab.up(&[]).contains("nothing to change"));
@@ -70,7 +70,7 @@ fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
 
 #[test]
 fn a_run_with_nothing_to_change_starts_no_k3s_and_takes_few_round_trips() {
-    let Some(lab) = crate::k3s::verify::lab(3, 1) else { return };
+    let lab = crate::k3s::verify::lab(3, 1);
     lab.up(&[]);
     let calls = beside(&lab, "fake-k3s-calls");
     std::fs::write(&calls, "").unwrap();

@@ -47,7 +47,7 @@ fn cordon(lab: &Lab, node: &str) {
 
 #[test]
 fn a_refused_drain_leaves_the_agent_as_it_was() {
-    let Some(lab) = lab(1, 1, "") else { return };
+    let lab = lab(1, 1, "");
     lab.up(&[]);
     // An earlier upgrade left this binary.
     Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
@@ -80,7 +80,7 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
 
 #[test]
 fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
-    let Some(lab) = lab(1, 1, "") else { return };
+    let lab = lab(1, 1, "");
     lab.up(&[]);
     let upgrade_agent = |to: &str| {
         lab.refused("upgrade", &["--limit", "agent1", "--to", to, "-e", "k3s_start_timeout=3"], 2)
@@ -109,7 +109,7 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
 #[test]
 fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
     // A quarter of eight agents is a batch of two.
-    let Some(lab) = lab(1, 8, "") else { return };
+    let lab = lab(1, 8, "");
     lab.up(&[]);
     std::fs::write(lab.host_dir("agent1").join("fake-k3s-bare-pod"), "").unwrap();
     let next = release(&lab, NEXT, false);
@@ -122,7 +122,7 @@ fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
 
 #[test]
 fn air_gap_images_reach_all_nodes_before_the_first_restart() {
-    let Some(lab) = lab(1, 1, "") else { return };
+    let lab = lab(1, 1, "");
     let archive = lab.dir.path().join("images.tar");
     std::fs::write(&archive, "old images").unwrap();
     lab.say(&format!("    k3s_airgap_images: {}\n", archive.display()));
@@ -140,7 +140,7 @@ fn air_gap_images_reach_all_nodes_before_the_first_restart() {
 
 #[test]
 fn a_cgroup_v1_host_gets_1_35_only_if_its_kubelet_accepts_that() {
-    let Some(lab) = lab(1, 1, "") else { return };
+    let lab = lab(1, 1, "");
     let old = release(&lab, "v1.34.9+k3s1", false);
     lab.replace_in_inventory(fake(), &old);
     lab.up(&[]);

@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
 
 /// A lab whose K3s has an API server.
-pub(crate) fn lab(servers: usize, agents: usize) -> Option<Lab> {
-    let lab = k3s::lab(servers, agents, "")?;
+pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
+    let lab = k3s::lab(servers, agents, "");
     let tls = lab.dir.path().join("tls");
     std::fs::create_dir(&tls).unwrap();
     let authority = Authority::create("k3s-server-ca").unwrap();
@@ -32,7 +32,7 @@ pub(crate) fn lab(servers: usize, agents: usize) -> Option<Lab> {
     keep("client", &issue("system:admin", Vec::new(), Purpose::Client));
     let with_api = Release { tls: Some(&tls), ..Release::of(k3s::VERSION) };
     lab.replace_in_inventory(k3s::fake(), &with_api.write(&lab.dir.path().join("fake-k3s")));
-    Some(lab)
+    lab
 }
 
 /// The objects of drills that are there; `None` when their namespace is gone or going.
@@ -44,7 +44,7 @@ fn objects(lab: &Lab) -> Option<usize> {
 
 #[test]
 fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
-    let Some(lab) = lab(3, 0) else { return };
+    let lab = lab(3, 0);
     lab.up(&[]);
     // Long enough for some hundred objects, also where processor time is short.
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "3"];
@@ -107,7 +107,7 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
 
 #[test]
 fn a_server_whose_data_is_in_no_etcd_is_not_drilled() {
-    let Some(lab) = lab(1, 0) else { return };
+    let lab = lab(1, 0);
     lab.say("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
     lab.up(&[]);
     let refused = lab.run(["verify", "-i", lab.inventory_path()]);

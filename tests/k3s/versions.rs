@@ -30,7 +30,7 @@ fn versions(lab: &Lab) -> Vec<String> {
 
 #[test]
 fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
-    let Some(lab) = lab(1, 0, "") else { return };
+    let lab = lab(1, 0, "");
     let running = release(&lab.dir.path().join("k3s-running"), "v1.33.5+k3s1", false);
     lab.replace_in_inventory(fake(), &running);
     lab.up(&[]);
@@ -81,7 +81,7 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
 
 #[test]
 fn replace_and_remove_change_the_k3s_of_no_other_node() {
-    let Some(lab) = lab(1, 2, "") else { return };
+    let lab = lab(1, 2, "");
     lab.up(&[]);
     let older = release(&lab.dir.path().join("older"), "v1.36.2+k3s1", false);
     lab.replace_in_inventory(fake(), &older);
@@ -107,7 +107,7 @@ fn net(lab: &Lab) -> String {
 
 #[test]
 fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
-    let Some(lab) = lab(1, 0, "") else { return };
+    let lab = lab(1, 0, "");
     let path = |name: &str| lab.dir.path().join(name);
     let running = release(&path("running"), "v1.33.10+k3s1", false);
     lab.replace_in_inventory(fake(), &running);
@@ -137,7 +137,7 @@ const CURL: &str = "#!/bin/sh\nexec cp \"${0%/*}/mirror/${4#https://mirror.inval
 #[test]
 fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
     let vars = "    k3s_download: hosts\n    k3s_artifact_url: https://mirror.invalid\n";
-    let Some(lab) = lab(1, 0, vars) else { return };
+    let lab = lab(1, 0, vars);
     lab.replace_in_inventory(
         &format!("k3s_binary: {}", fake()),
         &format!("k3s_version: {VERSION}"),

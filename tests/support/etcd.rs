@@ -1,4 +1,4 @@
-//! etcd's own programs, as far as this machine has them: `etcdctl` in several versions, and a real
+//! etcd's own programs: `etcdctl` in several versions, and a real
 //! `etcd` to compare with.
 
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use k3sup_rs::rpc::client::{Client, connect};
 
-use super::{subnet, wait_for};
+use super::{prerequisites, subnet, wait_for};
 
 /// The flag of every `etcdctl` here: a machine that stands still for seconds is no failure. The variable
 /// of this name counts for few of etcd's commands.
@@ -17,30 +17,22 @@ pub const COMMAND_TIMEOUT: &str = "--command-timeout=120s";
 /// election. For one that is alone, with but its first election to wait for.
 pub const SLOW_ELECTIONS: [&str; 2] = ["--election-timeout=10000", "--heartbeat-interval=1000"];
 
-/// Every `etcdctl` to try: those of `K3SUP_TEST_ETCDCTL` (paths with colons between them), else the
-/// one in `PATH`. Says that the test is skipped when there is none.
+/// Returns every `etcdctl` to test with: those in `K3SUP_TEST_ETCDCTL`, separated by colons, or else the one that
+/// `cargo xtask tools` installs. The last one must be of etcd 3.5. `PATH` is not searched: it may hold any version.
 pub fn clients() -> Vec<PathBuf> {
-    let given =
-        std::env::var_os("K3SUP_TEST_ETCDCTL").map(|list| std::env::split_paths(&list).collect());
-    let clients: Vec<PathBuf> = given.unwrap_or_else(|| program("etcdctl").into_iter().collect());
-    if clients.is_empty() {
-        eprintln!("SKIPPED: no etcdctl in PATH, and K3SUP_TEST_ETCDCTL names none");
-    }
+    let clients = match std::env::var_os("K3SUP_TEST_ETCDCTL").filter(|list| !list.is_empty()) {
+        Some(list) => std::env::split_paths(&list).collect(),
+        None => vec![prerequisites::in_target("etcd-tools/usr/bin/etcdctl")],
+    };
+    clients.iter().for_each(prerequisites::file);
     clients
 }
 
-/// The real `etcd` to compare with: that beside the last one of `K3SUP_TEST_ETCDCTL`, else the one in
-/// `PATH`.
-pub fn server() -> Option<PathBuf> {
-    let list = std::env::var_os("K3SUP_TEST_ETCDCTL").unwrap_or_default();
-    let beside = std::env::split_paths(&list).last().map(|client| client.with_file_name("etcd"));
-    beside.filter(|etcd| etcd.is_file()).or_else(|| program("etcd"))
-}
-
-/// Where a program is.
-fn program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
+/// Returns a program of etcd 3.5: `etcd`, `etcdctl` or `etcdutl`. They are next to the last of the [`clients`].
+pub fn etcd_program(name: &str) -> PathBuf {
+    let program = clients().pop().expect("a client").with_file_name(name);
+    prerequisites::file(&program);
+    program
 }
 
 /// A real etcd with one member, without TLS; ended when dropped.
@@ -52,22 +44,19 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts one on a loopback address. `None`, and a word about it, when there is no etcd here.
-    pub fn start() -> Option<Self> {
+    /// Starts one on a loopback address.
+    pub fn start() -> Self {
         Self::start_in(tempfile::tempdir().expect("temporary directory"), &subnet::address())
     }
 
     /// As [`Self::start`], with its data in `dir` and at `address`.
-    pub fn start_in(dir: tempfile::TempDir, address: &str) -> Option<Self> {
+    pub fn start_in(dir: tempfile::TempDir, address: &str) -> Self {
         Self::start_with(dir, address, &[])
     }
 
     /// As [`Self::start_in`], with further flags.
-    pub fn start_with(dir: tempfile::TempDir, address: &str, flags: &[&str]) -> Option<Self> {
-        let Some(etcd) = server() else {
-            eprintln!("SKIPPED: no etcd here to compare with");
-            return None;
-        };
+    pub fn start_with(dir: tempfile::TempDir, address: &str, flags: &[&str]) -> Self {
+        let etcd = etcd_program("etcd");
         let (url, peer) = (format!("http://{address}:2379"), format!("http://{address}:2380"));
         let log = std::fs::File::create(dir.path().join("log")).expect("log file");
         let child = Command::new(etcd)
@@ -89,7 +78,7 @@ impl Etcd {
             // Its port is not tried by taking it: it could not have it itself then.
             TcpStream::connect(format!("{address}:2379")).ok()
         });
-        Some(etcd)
+        etcd
     }
 
     /// A client of it.

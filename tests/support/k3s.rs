@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use serde_json::Value;
 
-use super::{Lab, wait_for};
+use super::{Lab, prerequisites, wait_for};
 
 /// What the script says that it is, unless a test wants another version.
 pub const VERSION: &str = "v1.36.3+k3s1";
@@ -32,6 +32,7 @@ impl<'a> Release<'a> {
 
     /// Writes it to `path`, which it gives as text. Other tests may be reading one that is there.
     pub fn write(self, path: &Path) -> String {
+        prerequisites::file("/usr/bin/python3");
         let python = |text: &str| Value::from(text).to_string();
         let home = python(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/k3s"));
         let tls = self.tls.map_or("None".to_owned(), |tls| python(&tls.to_string_lossy()));
@@ -58,24 +59,19 @@ pub fn fake() -> &'static str {
     &PATH
 }
 
-/// A lab whose hosts run the script, with more variables; `None`, and a word about it, without what the
-/// script needs.
-pub fn lab(servers: usize, agents: usize, vars: &str) -> Option<Lab> {
-    if Command::new("/usr/bin/python3").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: the script that plays K3s needs /usr/bin/python3");
-        return None;
-    }
+/// A lab whose hosts run the script, with more variables.
+pub fn lab(servers: usize, agents: usize, vars: &str) -> Lab {
     let lab = Lab::new(servers, agents);
     lab.say(&format!("    distribution: k3s\n    k3s_binary: {}\n{vars}", fake()));
-    Some(lab)
+    lab
 }
 
 /// Returns a lab like [`lab`] whose hosts get this version of K3s.
-pub fn lab_of_version(version: &str, servers: usize, agents: usize, vars: &str) -> Option<Lab> {
-    let lab = lab(servers, agents, vars)?;
+pub fn lab_of_version(version: &str, servers: usize, agents: usize, vars: &str) -> Lab {
+    let lab = lab(servers, agents, vars);
     let binary = Release::of(version).write(&lab.dir.path().join("release/k3s"));
     lab.replace_in_inventory(fake(), &binary);
-    Some(lab)
+    lab
 }
 
 /// A file of the script's beside the hosts' directories.

@@ -4,6 +4,7 @@
     dead_code,
     clippy::expect_used,
     clippy::indexing_slicing,
+    clippy::panic,
     clippy::print_stderr,
     clippy::unwrap_used,
     missing_docs,
@@ -20,6 +21,7 @@ pub mod k3s;
 pub mod k3s_lifecycle;
 pub mod member;
 pub mod namespace;
+pub mod prerequisites;
 pub mod s3;
 pub mod seed;
 pub mod server;

@@ -11,9 +11,8 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Makes one in which `/etc/hosts` is `hosts`. `None`, and a word about it, when this user may
-    /// not make any.
-    pub fn new(hosts: &str) -> Option<Self> {
+    /// Makes one in which `/etc/hosts` is `hosts`. Needs root.
+    pub fn new(hosts: &str) -> Self {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), hosts).expect("a hosts file");
         // It ends with the test, however that ends: its input is closed then.
@@ -29,11 +28,8 @@ impl Namespace {
         let output = holder.stdout.take().expect("its output");
         BufReader::new(output).read_line(&mut said).expect("a line");
         let namespace = Self { holder, _hosts: file };
-        if said != "up\n" {
-            eprintln!("SKIPPED: this user may make no network namespaces");
-            return None;
-        }
-        Some(namespace)
+        assert_eq!(said, "up\n", "cannot create network and mount namespaces: run as root");
+        namespace
     }
 
     /// The words that start a program in it, in `directory`.

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use super::{subnet, wait_for};
+use super::{prerequisites, subnet, wait_for};
 
 /// Port it listens on.
 const PORT: u16 = 9000;
@@ -20,26 +20,18 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// Starts one on a loopback address. `None`, and a word about it, when there is no server here:
-    /// `K3SUP_TEST_S3` names the program, else it is where `.ci/s3 target/s3` puts it.
-    pub fn start() -> Option<Self> {
+    /// Starts one on a loopback address. `K3SUP_TEST_S3` may name the program.
+    pub fn start() -> Self {
         Self::start_with(&[])
     }
 
     /// The same, where nobody's keys are right once the bucket is made.
-    pub fn start_guarded() -> Option<Self> {
+    pub fn start_guarded() -> Self {
         Self::start_with(&[("INITIAL_NO_AUTH_ACTION_COUNT", "1")])
     }
 
-    fn start_with(env: &[(&str, &str)]) -> Option<Self> {
-        let usual = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/s3/bin/moto_server");
-        let program = std::env::var_os("K3SUP_TEST_S3").map_or(usual, PathBuf::from);
-        if !program.is_file() {
-            eprintln!(
-                "SKIPPED: no S3 server: run `.ci/s3 target/s3`, or name one in K3SUP_TEST_S3"
-            );
-            return None;
-        }
+    fn start_with(env: &[(&str, &str)]) -> Self {
+        let program = prerequisites::tool("K3SUP_TEST_S3", "s3/bin/moto_server");
         let address = subnet::address();
         let child = Command::new(program)
             .args(["-H", &address, "-p", &PORT.to_string()])
@@ -54,7 +46,7 @@ impl S3 {
             let (status, _) = s3.ask("PUT", "/backups")?;
             (status == 200).then_some(())
         });
-        Some(s3)
+        s3
     }
 
     /// `host:port`.
@@ -122,22 +114,15 @@ s3.put_object_lock_configuration(Bucket='backups', ObjectLockConfiguration={
 ";
 
 impl Minio {
-    /// Starts one on a loopback address with its files in `home`. `None`, and a word about it, when there is none
-    /// here: `K3SUP_TEST_MINIO` names the program, else it is where `.ci/s3 target/s3` puts it.
-    pub fn start(home: &std::path::Path) -> Option<Self> {
-        let installed = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/s3");
-        let usual = installed.join("minio/bin/minio");
-        let program = std::env::var_os("K3SUP_TEST_MINIO").map_or(usual, PathBuf::from);
-        if !program.is_file() {
-            eprintln!("SKIPPED: no MinIO: run `.ci/s3 target/s3` where there is micromamba");
-            return None;
-        }
+    /// Starts one on a loopback address with its files in `home`. `K3SUP_TEST_MINIO` may name the program.
+    pub fn start(home: &std::path::Path) -> Self {
+        let program = prerequisites::tool("K3SUP_TEST_MINIO", "s3/minio/bin/minio");
         let address = subnet::address();
         let certs = home.join("certs");
         std::fs::create_dir(&certs).expect("a directory");
         let certificate = certs.join("public.crt");
         // As people do it: openssl says in it that it is a CA.
-        let made = Command::new("openssl")
+        let made = Command::new(prerequisites::program("openssl"))
             .args([
                 "req",
                 "-x509",
@@ -174,14 +159,14 @@ impl Minio {
             .expect("MinIO starts");
         let minio = Self { child, endpoint, certificate };
         wait_for("MinIO to listen", || TcpStream::connect(&minio.endpoint).ok());
-        let made = Command::new(installed.join("bin/python"))
+        let made = Command::new(prerequisites::in_target("s3/bin/python"))
             .args(["-c", LOCKED_BUCKET, &format!("https://{}", minio.endpoint)])
             .arg(&minio.certificate)
             .args([MINIO_KEYS.0, MINIO_KEYS.1])
             .output()
             .expect("Python runs");
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        Some(minio)
+        minio
     }
 }
 

@@ -35,17 +35,6 @@ pub fn save(key: &PrivateKey, path: &Path) {
     std::fs::write(half, public(key)).unwrap();
 }
 
-/// Where a program is; says that the test is skipped when it is nowhere.
-pub fn installed(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let more = ["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from);
-    let found = std::env::split_paths(&path).chain(more).find(|dir| dir.join(program).is_file());
-    if found.is_none() {
-        eprintln!("SKIPPED: {program} is not installed");
-    }
-    found.map(|dir| dir.join(program))
-}
-
 /// A server that lets `client_key` in.
 pub struct Sshd {
     pub dir: tempfile::TempDir,
@@ -55,7 +44,7 @@ pub struct Sshd {
 
 impl Sshd {
     /// Listens on 127.0.0.1; `more` is added to its configuration, with `DIR` for its directory.
-    pub fn start(more: &str) -> Option<Self> {
+    pub fn start(more: &str) -> Self {
         let client = key(Algorithm::Ed25519);
         Self::with(more, "127.0.0.1", &client, |_| {})
     }
@@ -67,8 +56,8 @@ impl Sshd {
         address: &str,
         client: &PrivateKey,
         prepare: impl FnOnce(&Path),
-    ) -> Option<Self> {
-        let program = installed("sshd")?;
+    ) -> Self {
+        let program = super::prerequisites::program("sshd");
         let dir = tempfile::tempdir().unwrap();
         // sshd asks that nobody else may write on the way to its files.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -76,11 +65,8 @@ impl Sshd {
         if program.starts_with("/usr") && rustix::process::geteuid().is_root() {
             std::fs::create_dir_all("/run/sshd").unwrap();
         }
-        let free = std::net::TcpListener::bind((address, 0)).ok();
-        let Some(free) = free else {
-            eprintln!("SKIPPED: this machine has no address {address}");
-            return None;
-        };
+        let free = std::net::TcpListener::bind((address, 0));
+        let free = free.unwrap_or_else(|error| panic!("cannot listen on {address}: {error}"));
         let port = free.local_addr().unwrap().port();
         drop(free);
         save(&key(Algorithm::Ed25519), &dir.path().join("host_key"));
@@ -107,14 +93,11 @@ impl Sshd {
         let until = Instant::now() + Duration::from_secs(120);
         let listens = SocketAddr::new(address.parse().unwrap(), port);
         while TcpStream::connect(listens).is_err() {
-            if sshd.process.try_wait().unwrap().is_some() {
-                eprintln!("SKIPPED: sshd does not run here: {}", sshd.log());
-                return None;
-            }
+            assert!(sshd.process.try_wait().unwrap().is_none(), "sshd exited: {}", sshd.log());
             assert!(Instant::now() < until, "sshd does not come up");
             std::thread::sleep(Duration::from_millis(20));
         }
-        Some(sshd)
+        sshd
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -173,18 +156,6 @@ pub async fn reach(
     let connection = Connection::Ssh(ssh);
     let target = Target { name: "host".to_owned(), connection, escalation };
     connect(&target, options, &|_| {}).await
-}
-
-/// Whether tests may change this machine: as root, and where that is said.
-pub fn is_for_tests() -> bool {
-    let said = ["CI", "K3SUP_TEST_ROOT"]
-        .iter()
-        .any(|name| std::env::var(name).is_ok_and(|value| !value.is_empty() && value != "0"));
-    let allowed = said && rustix::process::geteuid().is_root();
-    if !allowed {
-        eprintln!("SKIPPED: changes the machine: set K3SUP_TEST_ROOT=1 as root on one for tests");
-    }
-    allowed
 }
 
 /// `k3sup-rs status` on a host `web` that only `~/.ssh/config` knows; gives what it says.

@@ -6,11 +6,12 @@
     reason = "a test's helpers fail by panicking, and say what they skip"
 )]
 
+use crate::support::prerequisites;
 use crate::support::sshd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::sshd::{Sshd, installed, is_for_tests, key, options, public, reach, status};
+use crate::support::sshd::{Sshd, key, options, public, reach, status};
 use k3sup_rs::host::protocol::{Change, CommandSpec, Observed, Read};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{ConnectOptions, RemoteError, SshTarget};
@@ -32,7 +33,7 @@ fn through(outer: &Sshd, inner: &Sshd) -> SshTarget {
 
 #[tokio::test]
 async fn each_jump_host_is_checked_under_its_own_name() {
-    let (Some(outer), Some(inner)) = (Sshd::start(""), Sshd::start("")) else { return };
+    let (outer, inner) = (Sshd::start(""), Sshd::start(""));
     let known = outer.path("known");
     let first = options(&known, HostKeyMode::AcceptNew, NO_EXECUTOR);
     let_in(through(&outer, &inner), &first).await.unwrap();
@@ -63,9 +64,7 @@ async fn each_jump_host_is_checked_under_its_own_name() {
 
 #[tokio::test]
 async fn a_jump_host_that_does_not_forward_is_named() {
-    let (Some(outer), Some(inner)) = (Sshd::start("AllowTcpForwarding no"), Sshd::start("")) else {
-        return;
-    };
+    let (outer, inner) = (Sshd::start("AllowTcpForwarding no"), Sshd::start(""));
     let options = options(&outer.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
     let error = let_in(through(&outer, &inner), &options).await.unwrap_err();
     assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
@@ -75,7 +74,7 @@ async fn a_jump_host_that_does_not_forward_is_named() {
 #[tokio::test]
 async fn a_host_has_an_ipv6_address() {
     let client = key(Algorithm::Ed25519);
-    let Some(sshd) = Sshd::with("", "::1", &client, |_| {}) else { return };
+    let sshd = Sshd::with("", "::1", &client, |_| {});
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
     let target = SshTarget { address: "::1".to_owned(), ..sshd.target() };
     let_in(target, &options).await.unwrap();
@@ -85,7 +84,7 @@ async fn a_host_has_an_ipv6_address() {
 
 #[tokio::test]
 async fn names_are_written_hashed_where_that_is_wanted() {
-    let Some(sshd) = Sshd::start("") else { return };
+    let sshd = Sshd::start("");
     let mut options = options(&sshd.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
     options.host_keys.hashed = true;
     for _ in 0..2 {
@@ -93,12 +92,10 @@ async fn names_are_written_hashed_where_that_is_wanted() {
     }
     let learned = std::fs::read_to_string(sshd.path("known")).unwrap();
     assert!(learned.starts_with("|1|") && learned.lines().count() == 1, "{learned}");
-    if installed("ssh-keygen").is_some() {
-        let name = format!("[127.0.0.1]:{}", sshd.port);
-        let mut find = Command::new("ssh-keygen");
-        find.args(["-F", &name, "-f"]).arg(sshd.path("known"));
-        assert!(find.stdout(Stdio::null()).status().unwrap().success());
-    }
+    let name = format!("[127.0.0.1]:{}", sshd.port);
+    let mut find = Command::new(prerequisites::program("ssh-keygen"));
+    find.args(["-F", &name, "-f"]).arg(sshd.path("known"));
+    assert!(find.stdout(Stdio::null()).status().unwrap().success());
 }
 
 /// Whether `ssh` accepts the host's key.
@@ -140,7 +137,8 @@ const CERTIFICATES: &[(&str, &[&str], &str, bool)] = &[
 
 #[tokio::test]
 async fn host_certificates_are_judged_as_openssh_does() {
-    let (Some(keygen), Some(_)) = (installed("ssh-keygen"), installed("ssh")) else { return };
+    let keygen = prerequisites::program("ssh-keygen");
+    prerequisites::program("ssh");
     let (authority, client) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));
     let other = public(&key(Algorithm::Ed25519));
     for (row, arguments, known, good) in CERTIFICATES {
@@ -151,7 +149,7 @@ async fn host_certificates_are_judged_as_openssh_does() {
             assert!(command.arg(dir.join("host_key.pub")).status().unwrap().success());
         };
         let more = "HostCertificate DIR/host_key-cert.pub";
-        let Some(sshd) = Sshd::with(more, "127.0.0.1", &client, sign) else { return };
+        let sshd = Sshd::with(more, "127.0.0.1", &client, sign);
         let known = known
             .replace("<HOST>", &format!("[127.0.0.1]:{}", sshd.port))
             .replace("<OWN>", &sshd.host_key())
@@ -191,7 +189,7 @@ async fn links(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
 
 #[tokio::test]
 async fn what_a_cut_link_leaves_under_way_is_waited_for() {
-    let Some(sshd) = Sshd::start("") else { return };
+    let sshd = Sshd::start("");
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let (port, cut) = links(sshd.port).await;
@@ -224,7 +222,7 @@ async fn what_a_cut_link_leaves_under_way_is_waited_for() {
 
 #[test]
 fn the_command_line_follows_the_configuration() {
-    let (Some(gate), Some(sshd)) = (Sshd::start(""), Sshd::start("")) else { return };
+    let (gate, sshd) = (Sshd::start(""), Sshd::start(""));
     let home = tempfile::tempdir().unwrap();
     let config = format!(
         "Host web\n  HostName 127.0.0.1\n  Port {}\n  IdentityFile {}\n  ProxyJump gate\n\
@@ -257,10 +255,8 @@ fn the_command_line_follows_the_configuration() {
 
 #[tokio::test]
 async fn a_run_goes_on_after_its_link_was_cut() {
-    let Some(sshd) = Sshd::start("") else { return };
-    if !is_for_tests() {
-        return;
-    }
+    let sshd = Sshd::start("");
+    prerequisites::disposable_machine();
     let (port, cut) = links(sshd.port).await;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);

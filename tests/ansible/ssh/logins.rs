@@ -10,7 +10,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::sshd::{Sshd, installed, key, options, reach, save, user};
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, key, options, reach, save, user};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{RemoteError, SshTarget};
 use russh::keys::Algorithm;
@@ -216,16 +217,15 @@ impl Login {
 
 #[test]
 fn whoever_ssh_lets_in_gets_in() {
-    let programs = ["ssh", "ssh-keygen", "ssh-agent", "ssh-add"];
-    if programs.iter().any(|program| installed(program).is_none()) {
-        return;
+    for program in ["ssh", "ssh-keygen", "ssh-agent", "ssh-add"] {
+        prerequisites::program(program);
     }
     let authority = key(Algorithm::Ed25519);
     let prepare = |dir: &Path| save(&authority, &dir.join("authority"));
     // All log in at once.
     let more = "TrustedUserCAKeys DIR/authority.pub\nMaxStartups 100";
     let client = key(Algorithm::Ed25519);
-    let Some(sshd) = Sshd::with(more, "127.0.0.1", &client, prepare) else { return };
+    let sshd = Sshd::with(more, "127.0.0.1", &client, prepare);
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
     let (mut agents, mut config, mut inventory) = (Vec::new(), Vec::new(), Vec::new());
@@ -273,7 +273,7 @@ fn whoever_ssh_lets_in_gets_in() {
 #[tokio::test]
 async fn a_server_under_fips_has_only_the_curves_of_nist() {
     for curve in ["ecdh-sha2-nistp256", "ecdh-sha2-nistp384", "ecdh-sha2-nistp521"] {
-        let Some(sshd) = Sshd::start(&format!("KexAlgorithms {curve}")) else { return };
+        let sshd = Sshd::start(&format!("KexAlgorithms {curve}"));
         let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, "/bin/true");
         let error = reach(sshd.target(), None, &options).await.err().unwrap();
         assert!(matches!(error, RemoteError::Executor { .. }), "{curve}: {error:?}");

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::support::build::executor;
-use crate::support::sshd::{Sshd, installed, key, public, save};
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, key, public, save};
 use k3sup_rs::host::protocol::{CommandSpec, Observed, Read};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs::remote::ssh::keys::KeyRing;
@@ -173,9 +174,7 @@ const ROWS: &[(&str, &str)] = &[
 
 #[tokio::test]
 async fn host_keys_are_judged_as_openssh_does() {
-    if installed("ssh").is_none() {
-        return;
-    }
+    prerequisites::program("ssh");
     let (own, other, third, ecdsa) =
         (key(Algorithm::Ed25519), key(Algorithm::Ed25519), key(Algorithm::Ed25519), key(ECDSA));
     let door = Door { password: None, asks: false };
@@ -212,9 +211,8 @@ async fn host_keys_are_judged_as_openssh_does() {
 
 #[tokio::test]
 async fn a_name_in_capitals_and_a_hashed_name_are_the_same_host() {
-    if installed("ssh-keygen").is_none() || installed("ssh").is_none() {
-        return;
-    }
+    prerequisites::program("ssh-keygen");
+    prerequisites::program("ssh");
     let (own, other) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));
     let door = Door { password: None, asks: false };
     let port = server(vec![own.clone()], &[russh::MethodKind::PublicKey], door).await;
@@ -290,7 +288,7 @@ async fn a_password_is_tried_by_either_method_and_once() {
 
 #[tokio::test]
 async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
-    let Some(sshd) = Sshd::start("") else { return };
+    let sshd = Sshd::start("");
     let options = options(sshd.dir.path(), HostKeyMode::AcceptNew);
     let mut session = reach(sshd.target(), &options).await.unwrap();
     let argv = ["sh", "-c", "echo $PPID"].map(str::to_owned).to_vec();
@@ -315,8 +313,8 @@ async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
 
 #[tokio::test]
 async fn a_key_can_stay_in_the_agent() {
-    let Some(sshd) = Sshd::start("") else { return };
-    let (Some(agent), Some(add)) = (installed("ssh-agent"), installed("ssh-add")) else { return };
+    let sshd = Sshd::start("");
+    let (agent, add) = (prerequisites::program("ssh-agent"), prerequisites::program("ssh-add"));
     let socket = sshd.dir.path().join("agent");
     let mut agent = Command::new(agent)
         .arg("-D")
@@ -363,7 +361,7 @@ async fn a_key_can_stay_in_the_agent() {
 #[tokio::test]
 async fn a_server_with_weak_algorithms_only_is_refused() {
     for weak in ["Ciphers aes128-cbc,3des-cbc", "MACs hmac-sha1\nCiphers aes128-ctr"] {
-        let Some(sshd) = Sshd::start(weak) else { return };
+        let sshd = Sshd::start(weak);
         let options = options(sshd.dir.path(), HostKeyMode::AcceptNew);
         let error = reach(sshd.target(), &options).await.err().unwrap();
         assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
@@ -373,9 +371,7 @@ async fn a_server_with_weak_algorithms_only_is_refused() {
 
 #[tokio::test]
 async fn a_refusal_names_the_line_that_ssh_names() {
-    if installed("ssh").is_none() {
-        return;
-    }
+    prerequisites::program("ssh");
     let (own, other) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));
     let door = Door { password: None, asks: false };
     let port = server(vec![own], &[russh::MethodKind::PublicKey], door).await;

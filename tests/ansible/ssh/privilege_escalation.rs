@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use crate::support::sshd::{Sshd, installed, is_for_tests, options, reach, status};
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, options, reach, status};
 use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{Become, Method, RemoteError, Session, SshTarget};
@@ -25,11 +26,9 @@ struct Person {
 impl Person {
     const PASSWORD: &str = "cAnary-5417 pass'word";
 
-    /// `None`, and said, where this test must not make users.
-    fn new() -> Option<Self> {
-        if !is_for_tests() {
-            return None;
-        }
+    /// Adds a user to this machine.
+    fn new() -> Self {
+        prerequisites::disposable_machine();
         let number = PEOPLE.fetch_add(1, Ordering::Relaxed);
         let name = format!("k3sup-test-{}-{number}", std::process::id());
         let made = Command::new("useradd").args(["-m", "-s", "/bin/sh", &name]).status().unwrap();
@@ -39,7 +38,7 @@ impl Person {
         let line = format!("{}:{}\n", person.name, Self::PASSWORD);
         chpasswd.stdin.take().unwrap().write_all(line.as_bytes()).unwrap();
         assert!(chpasswd.wait().unwrap().success());
-        Some(person)
+        person
     }
 
     fn sudoers(&self) -> PathBuf {
@@ -139,10 +138,8 @@ fn root(method: Method, password: Option<&str>) -> Become {
 
 #[tokio::test]
 async fn sudo_is_asked_in_every_way_it_wants() {
-    if installed("sudo").is_none() {
-        return;
-    }
-    let (Some(sshd), Some(person)) = (Sshd::start(""), Person::new()) else { return };
+    prerequisites::program("sudo");
+    let (sshd, person) = (Sshd::start(""), Person::new());
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let ask = async |password: Option<&str>| {
@@ -175,17 +172,18 @@ async fn sudo_is_asked_in_every_way_it_wants() {
 
 #[tokio::test]
 async fn a_host_without_sudo_says_so() {
-    let Some(person) = Person::new() else { return };
+    let person = Person::new();
     let bin = tempfile::tempdir().unwrap();
     std::fs::set_permissions(bin.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
         .unwrap();
     for program in
         ["sh", "sha256sum", "id", "uname", "gzip", "mkdir", "chmod", "mv", "find", "rm", "cat"]
     {
-        std::os::unix::fs::symlink(installed(program).unwrap(), bin.path().join(program)).unwrap();
+        std::os::unix::fs::symlink(prerequisites::program(program), bin.path().join(program))
+            .unwrap();
     }
     let path = format!("SetEnv PATH={}", bin.path().display());
-    let Some(sshd) = Sshd::start(&path) else { return };
+    let sshd = Sshd::start(&path);
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let target = SshTarget { user: person.name.clone(), ..sshd.target() };
@@ -206,14 +204,9 @@ impl Drop for Rules<'_> {
 #[tokio::test]
 async fn doas_is_asked_with_and_without_a_password() {
     let rules = Path::new("/etc/doas.conf");
-    if installed("doas").is_none() {
-        return;
-    }
-    if rules.exists() {
-        eprintln!("SKIPPED: there is a doas.conf on this machine");
-        return;
-    }
-    let (Some(sshd), Some(person)) = (Sshd::start(""), Person::new()) else { return };
+    prerequisites::program("doas");
+    assert!(!rules.exists(), "this test writes {}: move the existing one away", rules.display());
+    let (sshd, person) = (Sshd::start(""), Person::new());
     let rules = Rules(rules);
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
@@ -236,10 +229,8 @@ async fn doas_is_asked_with_and_without_a_password() {
 
 #[test]
 fn passwords_are_asked_for_on_the_command_line() {
-    if installed("sudo").is_none() {
-        return;
-    }
-    let (Some(sshd), Some(person)) = (Sshd::start(""), Person::new()) else { return };
+    prerequisites::program("sudo");
+    let (sshd, person) = (Sshd::start(""), Person::new());
     person.may("WHO ALL=(ALL) ALL\nDefaults:WHO timestamp_timeout=0");
     let home = tempfile::tempdir().unwrap();
     let config = format!(
@@ -300,13 +291,8 @@ const NO_ROOT: &str = r#"
 
 #[test]
 fn plays_log_in_and_work_as_the_users_that_they_name() {
-    if installed("sudo").is_none() {
-        return;
-    }
-    let (Some(sshd), Some(second), Some(first)) = (Sshd::start(""), Person::new(), Person::new())
-    else {
-        return;
-    };
+    prerequisites::program("sudo");
+    let (sshd, second, first) = (Sshd::start(""), Person::new(), Person::new());
     first.may("WHO ALL=(ALL) NOPASSWD: ALL");
     let lab = crate::support::Lab::new(0, 0);
     let inventory = format!(

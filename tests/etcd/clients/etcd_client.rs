@@ -6,26 +6,12 @@ use std::process::{Command, Output};
 
 use crate::support::member::Member;
 use crate::support::namespace::Namespace;
+use crate::support::prerequisites;
 use crate::support::three_members::Trio;
 use crate::support::{shown, wait_for};
 
 /// What the names are in the network: `node4` is one that a test adds.
 const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.4 node4\n";
-
-/// Where `.ci/etcd-client` left them: `K3SUP_TEST_ETCD_CLIENT` names the directory, else it is
-/// `target/etcd-client`. `None`, and a word about it, when they are not there.
-fn shipped() -> Option<PathBuf> {
-    let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/etcd-client");
-    let directory = std::env::var_os("K3SUP_TEST_ETCD_CLIENT").map_or(usual, PathBuf::from);
-    if !directory.join("installed").is_file() {
-        eprintln!(
-            "SKIPPED: no tests of the crate etcd-client: run `.ci/etcd-client target/etcd-client`, or name their \
-             directory in K3SUP_TEST_ETCD_CLIENT"
-        );
-        return None;
-    }
-    Some(directory)
-}
 
 /// Members in a network of their own.
 struct Cluster {
@@ -36,13 +22,13 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn begin(members: &[usize]) -> Option<Self> {
-        let shipped = shipped()?;
-        let namespace = Namespace::new(HOSTS)?;
+    fn begin(members: &[usize]) -> Self {
+        let shipped = prerequisites::tool("K3SUP_TEST_ETCD_CLIENT", "etcd-client");
+        let namespace = Namespace::new(HOSTS);
         let trio = Trio::under("127.0.0".to_owned(), namespace.prefix(Path::new("/")));
         // What the tests say they expect.
         let members = trio.begin(members, &["--auth-token-ttl=2"]);
-        Some(Self { shipped, trio, namespace, _members: members })
+        Self { shipped, trio, namespace, _members: members }
     }
 
     /// A call of a member, over JSON.
@@ -77,7 +63,7 @@ fn verdict(output: &Output) -> Result<(), String> {
 /// so they fail on a machine that stands still: then once more on a new cluster, three times in all.
 fn passes(members: &[usize], run: impl Fn(&Cluster) -> Result<(), String>) {
     for left in (0..3).rev() {
-        let Some(cluster) = Cluster::begin(members) else { return };
+        let cluster = Cluster::begin(members);
         let Err(said) = run(&cluster) else { return };
         assert!(left > 0, "{said}");
         eprintln!("FAILED, and is run once more: {said}");

@@ -1,26 +1,13 @@
 //! Clients of etcd that others wrote, used as applications use them, against one and three members.
 
 mod etcd_client;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::support::prerequisites;
 use crate::support::shown;
 use crate::support::three_members::Trio;
-
-/// Where the clients are: `K3SUP_TEST_CLIENTS` names the directory, else it is the one that
-/// `.ci/clients target/clients` fills. `None`, and a word about it, when there is none.
-fn clients() -> Option<PathBuf> {
-    let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/clients");
-    let directory = std::env::var_os("K3SUP_TEST_CLIENTS").map_or(usual, PathBuf::from);
-    if !directory.join("installed").is_file() {
-        eprintln!(
-            "SKIPPED: no client libraries: run `.ci/clients target/clients`, or name their directory in \
-             K3SUP_TEST_CLIENTS"
-        );
-        return None;
-    }
-    Some(directory)
-}
 
 /// A script of `tests/etcd/clients`.
 fn script(name: &str) -> PathBuf {
@@ -38,7 +25,7 @@ fn python(clients: &Path, environment: &str, name: &str) -> Command {
 /// Runs what `command` makes of the client libraries against a cluster of one and one of three;
 /// `last` are arguments that come after the members.
 fn against_one_and_three(command: impl Fn(&Path) -> Command, last: &[&str]) {
-    let Some(clients) = clients() else { return };
+    let clients = prerequisites::tool("K3SUP_TEST_CLIENTS", "clients");
     for members in [&[1][..], &[1, 2, 3]] {
         let trio = Trio::new();
         let _members = trio.begin(members, &[]);
@@ -77,7 +64,7 @@ fn python_over_json() {
 #[test]
 fn node() {
     let command = |clients: &Path| {
-        let mut command = Command::new("node");
+        let mut command = Command::new(prerequisites::program("node"));
         command.env("NODE_PATH", clients.join("node/node_modules")).arg(script("node.js"));
         command
     };

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use k3sup_rs::cluster::snapshots::SnapshotFormat;
 use serde_json::Value;
 
-use crate::support::etcd::{Ctl, Etcd, clients, text};
+use crate::support::etcd::{Ctl, Etcd, clients, etcd_program, text};
 use crate::support::member::Alone;
 use crate::support::{Lab, wait_for};
 
@@ -35,9 +35,7 @@ fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Ctl {
 #[test]
 fn it_prints_what_it_prints_with_a_real_etcd() {
     let clients = clients();
-    let Some(etcd) = (if clients.is_empty() { None } else { Etcd::start() }) else {
-        return;
-    };
+    let etcd = Etcd::start();
     let lab = Lab::new(1, 0);
     lab.up(&[]);
     for program in clients {
@@ -65,7 +63,7 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
 
 #[test]
 fn the_client_of_our_own_prints_what_etcds_prints() {
-    let Some(program) = clients().pop() else { return };
+    let program = etcd_program("etcdctl");
     let etcds = Alone::start();
     let ours = Alone::start();
     let directory = tempfile::tempdir().unwrap();
@@ -86,7 +84,7 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
 /// Bytes that both clients print of what one member answers.
 #[test]
 fn the_client_of_our_own_prints_the_messages_of_the_api() {
-    let Some(program) = clients().pop() else { return };
+    let program = etcd_program("etcdctl");
     let alone = Alone::start();
     let directory = tempfile::tempdir().unwrap();
     let of = |program| Ctl { program, endpoints: alone.url.clone(), bundle: None };
@@ -136,7 +134,7 @@ fn essence(printed: &str) -> String {
 #[test]
 fn it_runs_the_cluster() {
     let clients = clients();
-    let Some(last) = clients.last() else { return };
+    let last = clients.last().unwrap();
     let lab = Lab::new(3, 0);
     lab.up(&[]);
     for program in &clients {
@@ -157,9 +155,6 @@ fn it_runs_the_cluster() {
 #[test]
 fn it_mirrors_and_fills_a_member() {
     let clients = clients();
-    if clients.is_empty() {
-        return;
-    }
     let (source, copy) = (Alone::start(), Alone::start());
     for program in clients {
         let of = |alone: &Alone| Ctl {

@@ -123,9 +123,7 @@ impl Pair {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_history_is_answered_as_by_a_real_etcd() {
     // A call that one of the two alone gives up, on a machine that stands still, would be a difference.
-    let Some(etcd) = Etcd::start_with(memory(), &subnet::address(), &SLOW_ELECTIONS) else {
-        return;
-    };
+    let etcd = Etcd::start_with(memory(), &subnet::address(), &SLOW_ELECTIONS);
     let server = Server::start(&subnet::address());
     let pair = Pair {
         ours: answering(|| server.client()).await,

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use crate::support::etcd::{COMMAND_TIMEOUT, Ctl, Etcd, clients, text};
+use crate::support::etcd::{COMMAND_TIMEOUT, Ctl, Etcd, etcd_program, text};
 use crate::support::server::Server;
 use crate::support::store::{Store, insist};
 use crate::support::three_members::Trio;
@@ -23,15 +23,9 @@ static SERVER: LazyLock<String> = LazyLock::new(subnet::address);
 /// The revision that is compacted.
 const COMPACTED: i64 = 150;
 
-/// The last `etcdctl` that was named, and the `etcdutl` beside it.
-fn tools() -> Option<(PathBuf, PathBuf)> {
-    let etcdctl = clients().pop()?;
-    let etcdutl = etcdctl.with_file_name("etcdutl");
-    if etcdutl.is_file() {
-        return Some((etcdctl, etcdutl));
-    }
-    eprintln!("SKIPPED: no etcdutl beside {}", etcdctl.display());
-    None
+/// Returns `etcdctl` and `etcdutl`.
+fn tools() -> (PathBuf, PathBuf) {
+    (etcd_program("etcdctl"), etcd_program("etcdutl"))
 }
 
 fn ctl(program: &Path, url: &str) -> Ctl {
@@ -122,7 +116,7 @@ fn works(ctl: &Ctl, store: &Store, lease: &str) {
 
 #[test]
 fn a_cluster_moves_out_to_etcd() {
-    let Some((etcdctl, etcdutl)) = tools() else { return };
+    let (etcdctl, etcdutl) = tools();
     let trio = Trio::new();
     let mut members = trio.begin(&[1], &[]);
     let (own, store) = (ctl(&etcdctl, &trio.url(1, 2379)), trio.store(&[1]));
@@ -169,7 +163,7 @@ fn a_cluster_moves_out_to_etcd() {
             &format!("--initial-advertise-peer-urls={peer}"),
         ],
     );
-    let Some(etcd) = Etcd::start_in(restored, &address) else { return };
+    let etcd = Etcd::start_in(restored, &address);
     let (real, store) = (ctl(&etcdctl, &etcd.url), Store::plain(std::slice::from_ref(&etcd.url)));
     wait_for("etcd answers", || store.revision().ok());
     content(&real, &store).assert_same(&before);
@@ -218,10 +212,10 @@ fn ctl_of(server: &Server, program: &Path, home: &Path) -> Ctl {
 
 #[test]
 fn a_cluster_moves_in_from_etcd() {
-    let Some((etcdctl, _)) = tools() else { return };
+    let (etcdctl, _) = tools();
     let etcd_home = tempfile::tempdir().unwrap();
     let db = etcd_home.path().join("data/member/snap/db");
-    let Some(etcd) = Etcd::start_in(etcd_home, &subnet::address()) else { return };
+    let etcd = Etcd::start_in(etcd_home, &subnet::address());
     let (real, store) = (ctl(&etcdctl, &etcd.url), Store::plain(std::slice::from_ref(&etcd.url)));
     wait_for("etcd answers", || store.revision().ok());
     let lease = fill(&real, &store);

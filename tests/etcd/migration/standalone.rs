@@ -46,10 +46,10 @@ fn same_status(etcdutl: &Path, file: &Path) {
 }
 
 /// A real etcd that is filled, a snapshot of it and a copy of its database.
-fn filled(etcdctl: &Path, home: &Path) -> Option<(String, super::Content, PathBuf, PathBuf)> {
+fn filled(etcdctl: &Path, home: &Path) -> (String, super::Content, PathBuf, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let db = dir.path().join("data/member/snap/db");
-    let etcd = Etcd::start_in(dir, &subnet::address())?;
+    let etcd = Etcd::start_in(dir, &subnet::address());
     let (real, store) = (ctl(etcdctl, &etcd.url), Store::plain(std::slice::from_ref(&etcd.url)));
     wait_for("etcd answers", || store.revision().ok());
     let lease = fill(&real, &store);
@@ -59,14 +59,14 @@ fn filled(etcdctl: &Path, home: &Path) -> Option<(String, super::Content, PathBu
     // Its database is written every 100 ms.
     std::thread::sleep(std::time::Duration::from_secs(1));
     std::fs::copy(db, &copied).unwrap();
-    Some((lease, before, saved, copied))
+    (lease, before, saved, copied)
 }
 
 #[test]
 fn members_begin_with_a_snapshot_of_etcds() {
-    let Some((etcdctl, etcdutl)) = tools() else { return };
+    let (etcdctl, etcdutl) = tools();
     let home = tempfile::tempdir().unwrap();
-    let Some((lease, before, saved, copied)) = filled(&etcdctl, home.path()) else { return };
+    let (lease, before, saved, copied) = filled(&etcdctl, home.path());
     same_status(&etcdutl, &saved);
 
     let trio = Trio::new();
@@ -107,7 +107,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
 
 #[test]
 fn revisions_go_on_further_as_in_etcd() {
-    let Some((etcdctl, etcdutl)) = tools() else { return };
+    let (etcdctl, etcdutl) = tools();
     let trio = Trio::new();
     let home = tempfile::tempdir().unwrap();
     let saved = home.path().join("saved");
@@ -133,7 +133,7 @@ fn revisions_go_on_further_as_in_etcd() {
     arguments.extend(["--initial-cluster", &initial, "--initial-advertise-peer-urls", &peer]);
     arguments.extend(further);
     utl(&etcdutl, &arguments);
-    let Some(etcd) = Etcd::start_in(restored, &address) else { return };
+    let etcd = Etcd::start_in(restored, &address);
     let (theirs, ours) = (Store::plain(std::slice::from_ref(&etcd.url)), trio.store(&[2]));
     wait_for("etcd answers", || theirs.revision().ok());
 
@@ -153,11 +153,11 @@ fn revisions_go_on_further_as_in_etcd() {
 #[test]
 fn etcd_restores_a_snapshot_whose_revision_was_bumped() {
     const REVISION: i64 = 1_800_000_000_000_000;
-    let Some((etcdctl, etcdutl)) = tools() else { return };
+    let (etcdctl, etcdutl) = tools();
     let home = tempfile::tempdir().unwrap();
     let (saved, bumped) = (home.path().join("saved"), home.path().join("bumped"));
     let (revision, pairs) = {
-        let Some(etcd) = Etcd::start() else { return };
+        let etcd = Etcd::start();
         let store = Store::plain(std::slice::from_ref(&etcd.url));
         fill(&ctl(&etcdctl, &etcd.url), &store);
         ctl(&etcdctl, &etcd.url).ok(&["snapshot", "save", saved.to_str().unwrap()]);
@@ -174,7 +174,7 @@ fn etcd_restores_a_snapshot_whose_revision_was_bumped() {
     arguments.extend(["--data-dir", data.to_str().unwrap(), "--name=real"]);
     arguments.extend(["--initial-cluster", &initial, "--initial-advertise-peer-urls", &peer]);
     utl(&etcdutl, &arguments);
-    let Some(etcd) = Etcd::start_in(restored, &address) else { return };
+    let etcd = Etcd::start_in(restored, &address);
     let store = Store::plain(std::slice::from_ref(&etcd.url));
     assert_eq!(wait_for("etcd answers", || store.all().ok()), (REVISION, pairs));
     let old_read = ["get", "large", &format!("--rev={revision}")];

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::sshd::is_for_tests;
+use crate::support::prerequisites;
 
 /// Room on it, in MiB: two files of the log, and some.
 const MIB: usize = 120;
@@ -16,11 +16,9 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Mounts one on a directory. `None`, and a word about it, when this user may not.
-    pub(super) fn new(at: &Path) -> Option<Self> {
-        if !is_for_tests() {
-            return None;
-        }
+    /// Mounts one on a directory.
+    pub(super) fn new(at: &Path) -> Self {
+        prerequisites::disposable_machine();
         // It ends with the test, however that ends: its input is closed then.
         let script = format!("mount -t tmpfs -o size={MIB}m disk \"$0\" && echo up && exec cat");
         let mut holder = Command::new("unshare")
@@ -33,11 +31,8 @@ impl Disk {
         let mut said = String::new();
         BufReader::new(holder.stdout.take().unwrap()).read_line(&mut said).unwrap();
         let disk = Self { holder, at: at.to_owned() };
-        if said == "up\n" {
-            return Some(disk);
-        }
-        eprintln!("SKIPPED: no disk is full: this user may not mount any");
-        None
+        assert_eq!(said, "up\n", "cannot mount a tmpfs in a new mount namespace");
+        disk
     }
 
     /// The words that start a program that sees it.

@@ -10,12 +10,13 @@ mod disk;
 mod leases;
 mod links;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use crate::support::member::Member;
+use crate::support::prerequisites;
 use crate::support::seed::Random;
 use crate::support::store::Store;
 use crate::support::three_members::Trio;
@@ -32,8 +33,10 @@ const CLIENTS: usize = 8;
 const HOLDERS: usize = 3;
 const WATCHERS: usize = 3;
 
-/// Gives a program another clock.
-const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+/// Returns the library that gives a program another clock.
+fn faketime() -> String {
+    format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH)
+}
 
 /// Three members, and what can trouble them.
 struct Lab {
@@ -41,9 +44,8 @@ struct Lab {
     members: [Option<Member>; 4],
     trio: Trio,
     ways: Ways,
-    has_clocks: bool,
     /// That of the third member.
-    disk: Option<Disk>,
+    disk: Disk,
 }
 
 impl Lab {
@@ -51,13 +53,10 @@ impl Lab {
         let trio = Trio::new();
         let data = trio.directory.path().join("m3");
         std::fs::create_dir(&data).unwrap();
-        let has_clocks = Path::new(FAKETIME).exists();
-        if !has_clocks {
-            eprintln!("SKIPPED: no clock jumps: faketime is not installed");
-        }
+        prerequisites::file(faketime());
         let disk = Disk::new(&data);
         let ways = Ways::open(&trio.net);
-        let mut lab = Self { trio, members: Default::default(), ways, has_clocks, disk };
+        let mut lab = Self { trio, members: Default::default(), ways, disk };
         (1..=3).for_each(|member| lab.start(member));
         lab
     }
@@ -68,23 +67,18 @@ impl Lab {
     }
 
     fn start(&mut self, member: usize) {
-        let mut prefix = match &self.disk {
-            Some(disk) if member == 3 => disk.prefix(),
-            _ => Vec::new(),
-        };
-        if self.has_clocks {
-            let clock = self.clock(member);
-            if !clock.exists() {
-                std::fs::write(&clock, "+0").unwrap();
-            }
-            prefix.extend([
-                "/usr/bin/env".to_owned(),
-                format!("LD_PRELOAD={FAKETIME}"),
-                format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
-                "FAKETIME_NO_CACHE=1".to_owned(),
-                "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
-            ]);
+        let mut prefix = if member == 3 { self.disk.prefix() } else { Vec::new() };
+        let clock = self.clock(member);
+        if !clock.exists() {
+            std::fs::write(&clock, "+0").unwrap();
         }
+        prefix.extend([
+            "/usr/bin/env".to_owned(),
+            format!("LD_PRELOAD={}", faketime()),
+            format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
+            "FAKETIME_NO_CACHE=1".to_owned(),
+            "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
+        ]);
         // The others find it behind the ways.
         let peer = |member: usize| format!("http://{}.1{member}:2380", self.trio.net);
         let initial: Vec<String> =
@@ -134,7 +128,7 @@ impl Lab {
                 std::thread::sleep(lasts);
                 self.ways.cut(member, false);
             }
-            6 if self.has_clocks => {
+            6 => {
                 let hours = i64::try_from(random.below(48)).unwrap() - 24;
                 eprintln!("the clock of m{member} jumps by {hours} h");
                 std::fs::write(self.clock(member), format!("{hours:+}h")).unwrap();
@@ -145,11 +139,10 @@ impl Lab {
 
     /// Fills the third member's disk. What is refused then is allowed again by a person.
     fn fill(&mut self, lasts: Duration) {
-        let Some(disk) = &self.disk else { return };
         eprintln!("the disk of m3 is full for {lasts:?}");
-        disk.fill(true);
+        self.disk.fill(true);
         std::thread::sleep(lasts);
-        disk.fill(false);
+        self.disk.fill(false);
         let ended = self.members[3].as_mut().unwrap().child.try_wait().unwrap();
         if ended.is_some() {
             self.start(3);

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
 
 use crate::support::member::Member;
+use crate::support::prerequisites;
 use crate::support::seed::Random;
-use crate::support::sshd::installed;
 use crate::support::store::Store;
 use crate::support::subnet;
 use crate::support::{BINARY, wait_for};
@@ -76,9 +76,9 @@ fn writer(url: &str, writer: usize, seed: u64) -> Vec<Written> {
     (1..=WRITES).map(write).collect()
 }
 
-/// Records a member while it is written to. `None` where nothing can be recorded.
-fn record(home: &Path, random: &mut Random) -> Option<(Vec<trace::Event>, Vec<Written>)> {
-    let strace = installed("strace")?;
+/// Records a member while it is written to.
+fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<Written>) {
+    let strace = prerequisites::program("strace");
     let (data, traces) = (home.join("data"), home.join("traces"));
     std::fs::create_dir(&traces).unwrap();
     let log = std::fs::File::create(home.join("log")).unwrap();
@@ -99,12 +99,11 @@ fn record(home: &Path, random: &mut Random) -> Option<(Vec<trace::Event>, Vec<Wr
         let is_over = member.try_wait().unwrap().is_some();
         if is_over { Some(false) } else { store.revision().ok().map(|_| true) }
     });
-    if !is_up {
-        let said = std::fs::read_to_string(home.join("log")).unwrap();
-        assert!(said.contains("ptrace"), "{said}");
-        eprintln!("SKIPPED: strace may not trace here: {said}");
-        return None;
-    }
+    assert!(
+        is_up,
+        "strace cannot trace the member: {}",
+        std::fs::read_to_string(home.join("log")).unwrap()
+    );
     let written = std::thread::scope(|scope| {
         let seeds: Vec<u64> = (0..WRITERS).map(|_| random.next()).collect();
         let writers = seeds.into_iter().enumerate();
@@ -126,7 +125,7 @@ fn record(home: &Path, random: &mut Random) -> Option<(Vec<trace::Event>, Vec<Wr
     });
     let texts: Vec<String> =
         files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
-    Some((trace::read(&texts, &data), written))
+    (trace::read(&texts, &data), written)
 }
 
 /// Each key with the least and the greatest number that it may have after a cut.
@@ -166,7 +165,7 @@ fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
         std::env::var("K3SUP_TEST_POWER_CUTS").map_or(20, |cuts| cuts.parse().unwrap());
     let mut random = Random::new();
     let home = tempfile::tempdir().unwrap();
-    let Some((events, written)) = record(home.path(), &mut random) else { return };
+    let (events, written) = record(home.path(), &mut random);
     eprintln!("{} calls recorded, {} writes acknowledged", events.len(), written.len());
     assert!(events.len() > written.len() / WRITERS);
     let seeds: Vec<u64> = (0..cuts).map(|_| random.next()).collect();
