@@ -1,21 +1,20 @@
 //! Small playbooks and inventories, each for something that people do with Ansible: the product must leave, count
-//! and list the same. `../shared/cases` and `tests/cases` have them with what Ansible made of them.
+//! and list the same. `tests/cases` holds them with the results that Ansible produced, and the script that compares.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::BINARY;
+use crate::support::prerequisites;
 
 /// Names of cases that are known to fail, one a line. It only ever gets shorter.
 const KNOWN: &str = include_str!("../cases/known-failures.txt");
 
-/// `PATH` with ansible-core, whose code modules in Python need: `.ci/ansible target/ansible` installs it.
+/// Returns `PATH` with ansible-core in front, whose libraries Python modules import.
 fn path() -> std::ffi::OsString {
-    let ansible = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/ansible/bin");
-    if !ansible.exists() {
-        eprintln!("no ansible-core: run `.ci/ansible target/ansible`");
-    }
+    let ansible = prerequisites::in_target("ansible/bin");
+    prerequisites::file(ansible.join("ansible-playbook"));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let all = std::iter::once(ansible).chain(std::env::split_paths(&path));
     std::env::join_paths(all).unwrap()
@@ -28,19 +27,12 @@ fn must(program: &str, arguments: &[&str]) {
 
 #[test]
 fn playbooks_and_inventories_come_to_the_same_as_with_ansible() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let shared = root.join("../shared/cases");
-    if !shared.exists() {
-        eprintln!("{} is not here: nothing is compared", shared.display());
-        return;
-    }
+    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let copy = tempfile::tempdir().unwrap();
     let all = copy.path().to_str().unwrap();
-    for cases in [&shared, &root.join("tests/cases")] {
-        must("cp", &["-r", &format!("{}/.", cases.display()), all]);
-    }
-    // What cannot be written to has other modes than a file that a person made.
-    must("chmod", &["-R", "u+w", all]);
+    must("cp", &["-r", &format!("{}/.", cases.display()), all]);
+    // Some cases depend on file modes, which in a checkout depend on the umask.
+    must("chmod", &["-R", "u=rwX,go=rX", all]);
     let script: PathBuf = copy.path().join("run");
     let output =
         Command::new(&script).env("PATH", path()).args(["--product", BINARY]).output().unwrap();
