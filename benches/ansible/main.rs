@@ -2,7 +2,7 @@
 //! nothing and with nothing to change; and a file of 64 MiB beside `scp`. "First run" is on hosts that
 //! have no executor; the one "of a build" packs it too.
 //!
-//! `K3SUP_TEST_HOSTS=$(.ci/hosts target/hosts-python python3) cargo bench --bench ansible [-- ROUNDS hosts=1,5,10]`
+//! `K3SUP_TEST_HOSTS=$(cargo xtask host-image hosts-python python3) cargo bench --bench ansible [-- ROUNDS hosts=1,5,10]`
 //! as root; the recorded results are in docs/benchmarks.md. `BENCH_BINARY` is the program to measure,
 //! if not the one that was built for this. Hosts are systemd-nspawn machines with Debian's OpenSSH and
 //! systemd. In each round both do the same on the same hosts, and hosts must be the same afterwards.

@@ -13,7 +13,7 @@ use crate::support::{Lab, shown};
 fn what_people_type_every_day() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
-    lab.whole(3, 4);
+    lab.wait_until_healthy(3, 4);
     runs_commands(&lab);
     reads_inventories_that_are_no_files(&lab);
     reboots_who_needs_it(&lab);
@@ -93,19 +93,19 @@ fn reboots_who_needs_it(lab: &Lab) {
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
     };
     let need = lab.host_dir("server2").join("run/reboot-required");
-    let nothing = lab.verb_ok(&["os", "upgrade"]);
+    let nothing = lab.operate_ok(&["os", "upgrade"]);
     assert_eq!(nothing.matches("changed=0").count(), 4, "{nothing}");
     std::fs::write(&need, "").unwrap();
-    let check = lab.verb(&["reboot", "--check"]);
+    let check = lab.operate(&["reboot", "--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     let before = [pid("server1"), pid("server2"), pid("server3")];
-    let said = lab.verb_ok(&["reboot"]);
+    let said = lab.operate_ok(&["reboot"]);
     assert_eq!(said.matches("changed=0").count(), 3, "{said}");
     assert!(said.contains("  server2: "), "{said}");
     let after = [pid("server1"), pid("server2"), pid("server3")];
     assert!(before[0] == after[0] && before[1] != after[1] && before[2] == after[2], "{said}");
     assert!(!need.exists());
-    lab.whole(3, 4);
+    lab.wait_until_healthy(3, 4);
 }
 
 fn is_watched(lab: &Lab) {

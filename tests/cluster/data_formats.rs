@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::BINARY;
 use crate::support::server::Server;
-use crate::support::store::insist;
+use crate::support::store::retry_transient;
 use crate::support::subnet::AddressLock;
 
 /// The address that the fixture was recorded with.
@@ -71,7 +71,7 @@ fn a_directory_of_the_first_format_is_read() {
     unpack(&data);
     let mut server = Server::start(command(&data), &data, ADDRESS);
     let store = server.ready();
-    let (revision, pairs) = insist("a read", || store.all());
+    let (revision, pairs) = retry_transient("a read", || store.all());
     assert!(revision >= i64::try_from(KEYS + KEYS / 3).unwrap());
     for number in 0..KEYS {
         let expected = (number % 3 != 0).then(|| "x".repeat(number * 10));
@@ -79,12 +79,12 @@ fn a_directory_of_the_first_format_is_read() {
         assert_eq!(found, expected, "{}", key(number));
     }
     // It goes on from there, and what it writes now it reads again.
-    let next = insist("a write", || store.put("after", "here"));
+    let next = retry_transient("a write", || store.put("after", "here"));
     assert!(next > revision);
     server.stop();
     let again = Server::start(command(&data), &data, ADDRESS);
     let store = again.ready();
-    let found = insist("a read", || store.get("after", false));
+    let found = retry_transient("a read", || store.get("after", false));
     assert_eq!(found.as_deref(), Some("here"));
 }
 

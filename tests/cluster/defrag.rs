@@ -8,7 +8,7 @@ use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use k3sup_rs::rpc::client::TlsFiles;
 use serde_json::{Value, json};
 
-use crate::support::store::{Store, insist};
+use crate::support::store::{Store, retry_transient};
 use crate::support::{Lab, etcd, k3s, leader, shown, wait_for};
 
 const QUOTA_BYTES: u64 = 4 * 1024 * 1024;
@@ -36,7 +36,7 @@ fn diagnose(lab: &Lab, command: &str) -> (Option<i32>, String) {
 #[track_caller]
 fn repair(lab: &Lab) -> Vec<Value> {
     let report: Value =
-        serde_json::from_str(&lab.verb_ok(&["defrag", "--output", "json"])).unwrap();
+        serde_json::from_str(&lab.operate_ok(&["defrag", "--output", "json"])).unwrap();
     assert_eq!(report["alarm_cleared"], true, "{report:#}");
     let members = report["members"].as_array().unwrap();
     assert_eq!(members.len(), SERVERS.len(), "{report:#}");
@@ -50,7 +50,7 @@ fn repair(lab: &Lab) -> Vec<Value> {
 
 fn built_in(servers: usize) -> Lab {
     let lab = Lab::new(servers, 0);
-    lab.say(&format!("    config: {{etcd-arg: [quota-backend-bytes={QUOTA_BYTES}]}}\n"));
+    lab.add_vars(&format!("    config: {{etcd-arg: [quota-backend-bytes={QUOTA_BYTES}]}}\n"));
     lab.up(&[]);
     lab
 }
@@ -59,7 +59,7 @@ fn built_in(servers: usize) -> Lab {
 fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
     let lab = built_in(3);
     let store = Store::of(&lab, &[1, 2, 3]);
-    insist("a write", || store.put("kept", "value"));
+    retry_transient("a write", || store.put("kept", "value"));
     fill(&store, |_| "churn".to_owned());
 
     for command in ["status", "doctor"] {
@@ -72,14 +72,14 @@ fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
     assert_eq!(unconfirmed.status.code(), Some(9), "{}", shown(&unconfirmed));
     assert!(store.put("new", "value").is_err());
 
-    let before = lab.known_status();
+    let before = lab.wait_for_status();
     let members = repair(&lab);
-    let after = lab.known_status();
+    let after = lab.wait_for_status();
     assert!(
         before["term"] != after["term"] || members[2]["server"] == leader(&after),
         "{members:?}"
     );
-    insist("a write", || store.put("new", "value"));
+    retry_transient("a write", || store.put("new", "value"));
     assert_eq!(store.get("kept", false).unwrap().as_deref(), Some("value"));
     assert_eq!(diagnose(&lab, "status").0, Some(0));
 
@@ -87,7 +87,7 @@ fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
     lab.lab("kill", "server3");
     let refused = lab.refused("defrag", &[], 6);
     assert!(refused.contains("server3") && refused.contains("--force"), "{refused}");
-    lab.verb_ok(&["defrag", "--force"]);
+    lab.operate_ok(&["defrag", "--force"]);
 }
 
 #[test]
@@ -101,8 +101,8 @@ fn a_store_full_of_live_data_needs_a_larger_quota() {
 
     lab.replace_in_inventory(&QUOTA_BYTES.to_string(), &(4 * QUOTA_BYTES).to_string());
     lab.up(&[]);
-    lab.verb_ok(&["defrag"]);
-    insist("a write", || store.put("new", "value"));
+    lab.operate_ok(&["defrag"]);
+    retry_transient("a write", || store.put("new", "value"));
 }
 
 fn write(path: &Path, text: &str) {
@@ -113,7 +113,7 @@ fn write(path: &Path, text: &str) {
 fn play(lab: &Lab, task: &str) {
     let path = lab.dir.path().join("play.yml");
     write(&path, &format!("- hosts: all\n  tasks:\n    - {task}\n"));
-    lab.verb_ok(&["play", path.to_str().unwrap()]);
+    lab.operate_ok(&["play", path.to_str().unwrap()]);
 }
 
 /// Installs and starts `tests/k3s/crashing_k3s.py` on three servers; returns a client's files.
@@ -186,6 +186,6 @@ fn a_real_etcd_is_diagnosed_and_repaired_while_k3s_keeps_crashing() {
 
     repair(&lab);
     wait_for("a write", || store.put("new", "value").ok());
-    assert_eq!(insist("a read", || store.get("kept", false)).as_deref(), Some("value"));
+    assert_eq!(retry_transient("a read", || store.get("kept", false)).as_deref(), Some("value"));
     wait_for("a healthy cluster", || (diagnose(&lab, "status").0 == Some(0)).then_some(()));
 }

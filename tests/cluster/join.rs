@@ -52,7 +52,7 @@ fn a_wrong_token_a_name_that_is_taken_and_other_settings_are_refused() {
     refused(&lab, token, &[name.as_slice(), &slow].concat(), 1, differs);
     refused(&lab, token, &["--node-name", "server1"], 1, "server1 is member ");
 
-    let status = lab.known_status();
+    let status = lab.wait_for_status();
     assert_eq!(status["members"].as_array().unwrap().len(), 1, "{status:#}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), 1, "{status:#}");
 }

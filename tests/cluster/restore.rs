@@ -5,8 +5,8 @@ use crate::support;
 use std::path::{Path, PathBuf};
 
 use crate::support::cluster::{Writer, assert_one_cluster, cluster_on_disk};
-use crate::support::seed::{Random, most_kills};
-use crate::support::store::{Pairs, Store, insist};
+use crate::support::seed::{Random, max_kills};
+use crate::support::store::{Pairs, Store, retry_transient};
 use crate::support::{Lab, wait_for};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -29,12 +29,12 @@ fn whole(lab: &Lab, nodes: usize) {
         let fence = lab.host_dir(server).join("var/lib/k3sup/server/fence.json");
         assert!(!fence.exists(), "{server} is fenced");
     }
-    lab.whole(ALL.len(), nodes);
+    lab.wait_until_healthy(ALL.len(), nodes);
 }
 
 /// What is in the store.
 fn pairs(lab: &Lab) -> Pairs {
-    insist("a read", || Store::of(lab, &ALL).all()).1
+    retry_transient("a read", || Store::of(lab, &ALL).all()).1
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     let written = writer.stop();
     let file = snapshot(&lab, "snapshot");
     let revision = snapshot_revision(&file);
-    let most = most_kills();
+    let most = max_kills();
     let (mut kills, mut ends) = (0, 0);
     let mut resumed = false;
     while kills < most {
@@ -199,7 +199,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     eprintln!("{kills} kills, {} undisturbed ends", ends + 1);
 }
 
-fn check_restored(lab: &Lab, written: &support::cluster::Written, revision: i64) {
+fn check_restored(lab: &Lab, written: &support::cluster::WriteLog, revision: i64) {
     assert_one_cluster(lab, &ALL);
     written.assert_state_of(revision, &pairs(lab));
     whole(lab, 4);

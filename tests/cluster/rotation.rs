@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::support::store::{PASSING_MAX, Store, is_passing};
+use crate::support::store::{MAX_TRANSIENT_ERRORS, Store, is_transient};
 use crate::support::{Lab, shown, wait_for};
 use http::HeaderValue;
 use k3sup_rs::node::http::{Connector, basic};
@@ -78,7 +78,7 @@ impl Callers {
         wait_for("calls", || (self.calls.load(Ordering::Relaxed) > before + 20).then_some(()));
     }
 
-    /// Stops them: no call may have failed for more than a [passing](is_passing) reason.
+    /// Stops them: no call may have failed for more than a [passing](is_transient) reason.
     fn end(self) {
         self.more();
         self.stop.store(true, Ordering::Relaxed);
@@ -111,7 +111,9 @@ fn call(
             };
             match result {
                 Ok(()) => drop(calls.fetch_add(1, Ordering::Relaxed)),
-                Err(error) if is_passing(&error) && passing < PASSING_MAX => passing += 1,
+                Err(error) if is_transient(&error) && passing < MAX_TRANSIENT_ERRORS => {
+                    passing += 1
+                }
                 Err(error) => failed.push(format!("call {number}, anew {anew}: {error}")),
             }
             number += 1;
@@ -139,7 +141,7 @@ fn same_everywhere(lab: &Lab) {
     let hash = |number| wait_for("a hash", || Store::of(lab, &[number]).hash(revision).ok());
     let hashes: BTreeSet<u32> = (1..=3).map(hash).collect();
     assert_eq!(hashes.len(), 1, "{hashes:?}");
-    let status = lab.known_status();
+    let status = lab.wait_for_status();
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status:#}");
 }
 
@@ -245,7 +247,7 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
 #[test]
 fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
     let lab = Lab::new(2, 1);
-    lab.say("    agent_token: only-for-agents\n");
+    lab.add_vars("    agent_token: only-for-agents\n");
     lab.up(&[]);
     let kept = || std::fs::read_to_string(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
     assert!(kept().trim().ends_with("::node:only-for-agents"), "{}", kept());

@@ -172,7 +172,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
         s3.endpoint(),
         s3.bucket
     );
-    lab.say(&snapshot_vars);
+    lab.add_vars(&snapshot_vars);
     let said = lab.up(&["--diff"]);
     assert!(!said.contains("s3cr3tkey"), "{said}");
     let config = |server: &str| lab.host_dir(server).join("etc/k3sup");
@@ -257,7 +257,7 @@ fn counter(lab: &Lab, server: usize, name: &str) -> Option<f64> {
 #[test]
 fn a_schedule_fires_and_what_fails_is_seen_in_status_and_metrics() {
     let lab = Lab::new(1, 0);
-    lab.say("    snapshot: {schedule: '* * * * *', retention: 2}\n");
+    lab.add_vars("    snapshot: {schedule: '* * * * *', retention: 2}\n");
     lab.up(&[]);
     let good = "k3sup_snapshot_last_success_timestamp_seconds";
     assert!(counter(&lab, 1, "k3sup_snapshot_overdue").is_some_and(|overdue| overdue < 0.5));
@@ -344,7 +344,7 @@ fn the_commands_of_k3s_work_on_a_servers_host() {
 fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
     let lab = Lab::new(3, 0);
     let fake = crate::support::k3s::fake();
-    lab.say(&format!(
+    lab.add_vars(&format!(
         "    distribution: k3s\n    k3s_binary: {fake}\n    snapshot: {{schedule: '30 2 * * *', \
              retention: 3}}\n"
     ));
@@ -402,7 +402,7 @@ fn settings_that_cannot_be_meant_are_refused_with_their_line_and_without_secrets
     ];
     for (text, expected) in cases {
         let lab = Lab::new(1, 0);
-        lab.say(&format!("    snapshot: {text}\n"));
+        lab.add_vars(&format!("    snapshot: {text}\n"));
         for args in [["up", "--check"], ["snapshot", "ls"]] {
             let output = lab.run([&args[..], &["-i", lab.inventory_path()]].concat());
             let said = shown(&output);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::Lab;
-use crate::support::bucket::{Manner, Service};
+use crate::support::bucket::{MockS3, Quirks};
 use crate::support::s3::{MINIO_KEYS, Minio, S3};
 use crate::support::seed::Random;
 use crate::support::subnet;
@@ -105,7 +105,7 @@ async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_keys_are_said_to_be_wrong() {
-    let s3 = S3::start_guarded();
+    let s3 = S3::start_rejecting_keys();
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 1000);
     let bucket = Bucket::open(&config(&s3.endpoint(), Duration::from_secs(120))).unwrap();
@@ -146,14 +146,14 @@ async fn round(config: &S3Config, bytes: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
-    let plain = Manner::default();
-    for (service, manner) in [
-        ("Amazon with Object Lock", Manner { locked: true, ..plain }),
-        ("Google", Manner { single: true, ..plain }),
-        ("Backblaze with Object Lock", Manner { locked: true, old: true, ..plain }),
+    let plain = Quirks::default();
+    for (service, quirks) in [
+        ("Amazon with Object Lock", Quirks { locked: true, ..plain }),
+        ("Google", Quirks { single: true, ..plain }),
+        ("Backblaze with Object Lock", Quirks { locked: true, old: true, ..plain }),
     ] {
         eprintln!("{service}");
-        let running = Service::start(manner);
+        let running = MockS3::start(quirks);
         // One request, and parts.
         for bytes in [1000, 9 * 1024 * 1024] {
             round(&config(&running.endpoint, Duration::from_secs(60)), bytes).await;
@@ -164,7 +164,7 @@ async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_do_not_stay_when_the_time_is_over() {
-    let stuck = Service::start(Manner { stuck: true, ..Manner::default() });
+    let stuck = MockS3::start(Quirks { stuck: true, ..Quirks::default() });
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 9 * 1024 * 1024);
     let bucket = Bucket::open(&config(&stuck.endpoint, Duration::from_secs(2))).unwrap();
@@ -175,14 +175,14 @@ async fn parts_do_not_stay_when_the_time_is_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_nobody_answers_is_sent_again() {
-    let deaf = Service::start(Manner { silent: 1, ..Manner::default() });
+    let deaf = MockS3::start(Quirks { silent: 1, ..Quirks::default() });
     round(&config(&deaf.endpoint, Duration::from_secs(8)), 1000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_of_another_region_is_named_with_it() {
-    let manner = Manner { region: Some("eu-central-1"), ..Manner::default() };
-    let far = Service::start(manner);
+    let quirks = Quirks { region: Some("eu-central-1"), ..Quirks::default() };
+    let far = MockS3::start(quirks);
     let bucket = Bucket::open(&config(&far.endpoint, Duration::from_secs(20))).unwrap();
     let error = bucket.list().await.unwrap_err().to_string();
     let said = "the bucket is in the region eu-central-1, not in us-east-1 (etcd-s3-region)";
@@ -210,9 +210,9 @@ async fn a_minio_at_home_is_believed_by_its_own_certificate() {
 
 #[test]
 fn the_proxy_of_the_environment_leads_to_s3() {
-    let proxy = Service::start(Manner::default());
+    let proxy = MockS3::start(Quirks::default());
     let lab = Lab::new(1, 0);
-    lab.say(
+    lab.add_vars(
         "    snapshot: { s3: { endpoint: 'http://s3.behind-a-proxy.invalid', bucket: b, access_key: k, secret_key: s } }\n",
     );
     let listed = |proxy: &str| {

@@ -7,12 +7,12 @@ use crate::support::{Lab, shown, wait_for};
 /// another matter.
 #[track_caller]
 fn assert_joined(lab: &Lab, servers: usize, nodes: usize) {
-    let status = lab.known_status();
+    let status = lab.wait_for_status();
     let members = status["members"].as_array().unwrap();
     assert_eq!(members.len(), servers, "{status:#}");
     assert!(members.iter().all(|member| member["voter"] == true), "{status:#}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), nodes, "{status:#}");
-    lab.whole(servers, nodes);
+    lab.wait_until_healthy(servers, nodes);
 }
 
 #[test]

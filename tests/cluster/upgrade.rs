@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::prerequisites;
-use crate::support::seed::{Random, most_kills};
+use crate::support::seed::{Random, max_kills};
 use crate::support::store::Store;
 use crate::support::{BINARY, Lab, build, shown, wait_for};
 use serde_json::Value as Json;
@@ -47,7 +47,7 @@ fn upgraded(lab: &Lab, to: &Path, more: &[&str]) -> String {
 /// The versions of the nodes once all are ready and all members vote and answer.
 #[track_caller]
 fn versions(lab: &Lab, servers: usize, nodes: usize) -> Vec<(String, String)> {
-    let status = lab.whole(servers, nodes);
+    let status = lab.wait_until_healthy(servers, nodes);
     let text = |value: &Json| value.as_str().unwrap_or_default().to_owned();
     let nodes = status["nodes"].as_array().unwrap().iter();
     nodes.map(|node| (text(&node["name"]), text(&node["version"]))).collect()
@@ -178,7 +178,7 @@ fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let started = Instant::now();
     upgraded(&lab, &builds[0], &[]);
     let whole_run = started.elapsed();
-    let most = most_kills();
+    let most = max_kills();
     let (mut kills, mut round) = (0, 0);
     while kills < most {
         round += 1;
@@ -220,11 +220,11 @@ fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
     upgraded(&lab, &next, &["--limit", "server2"]);
     writer.wait_for_more(100);
     // The lead moves while both releases are members.
-    lab.verb_ok(&["restart"]);
+    lab.operate_ok(&["restart"]);
     upgraded(&lab, &next, &[]);
     all_run(&lab, 3, 4, "v0.2.0");
     let written = writer.written();
-    eprintln!("{} writes, {} failed", written.acknowledged.len(), written.unsure.len());
-    assert!(written.unsure.is_empty(), "{:#?}", written.unsure);
+    eprintln!("{} writes, {} failed", written.acknowledged.len(), written.errors.len());
+    assert!(written.errors.is_empty(), "{:#?}", written.errors);
     assert_good(&lab, writer);
 }

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::support::etcd::Etcd;
-use crate::support::member::Alone;
+use crate::support::member::SingleMember;
 use k3sup_rs::rpc::client::{Client, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
@@ -18,13 +18,13 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 /// A real etcd and a member of ours, started with the same flags.
-fn pair(flags: &[&str]) -> (Etcd, Alone) {
+fn pair(flags: &[&str]) -> (Etcd, SingleMember) {
     let dir = tempfile::tempdir().unwrap();
     let real = Etcd::start_with(dir, &subnet::address(), flags);
-    (real, Alone::start_with(flags))
+    (real, SingleMember::start_with(flags))
 }
 
-fn clients(real: &Etcd, ours: &Alone) -> [Client; 2] {
+fn clients(real: &Etcd, ours: &SingleMember) -> [Client; 2] {
     [real.client(), connect(std::slice::from_ref(&ours.url), None).unwrap()]
 }
 

@@ -3,8 +3,8 @@
 
 use crate::support;
 use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
-use crate::support::member::Alone;
-use crate::support::three_members::Trio;
+use crate::support::member::SingleMember;
+use crate::support::three_members::ThreeMembers;
 use k3sup_rs::rpc::client::{Client, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction::{self as Action, Cancel, Enable, Validate};
@@ -35,7 +35,7 @@ async fn the_same_is_answered_and_refused() {
     let real = Etcd::start();
     let real = real_ready(real).await;
     // So patient that what comes too late is always etcd's.
-    let ours = Alone::start_with(&SLOW_ELECTIONS);
+    let ours = SingleMember::start_with(&SLOW_ELECTIONS);
     let (real_client, own_client) =
         (real.client(), connect(std::slice::from_ref(&ours.url), None).unwrap());
     let versions = [
@@ -111,7 +111,7 @@ async fn real_ready(real: Etcd) -> Etcd {
 
 #[tokio::test]
 async fn all_members_know_of_it_also_after_they_were_killed() {
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let all = [1, 2, 3];
     let mut members: Vec<_> = all.iter().map(|member| trio.start(*member, &all, &[])).collect();
     members.iter_mut().for_each(support::member::Member::ready);

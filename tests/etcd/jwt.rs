@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::etcd::{Etcd, etcd_program};
-use crate::support::member::{Alone, Member};
+use crate::support::member::{Member, SingleMember};
 use k3sup_rs::rpc::pb::authpb::{Permission, permission};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
@@ -46,12 +46,12 @@ fn flag_for(ttl: Duration, method: &str, private: Option<&str>, public: Option<&
 /// A server of either kind, with users.
 struct Side {
     channel: Channel,
-    _ours: Option<Alone>,
+    _ours: Option<SingleMember>,
     _real: Option<Etcd>,
 }
 
 impl Side {
-    async fn new(url: String, ours: Option<Alone>, real: Option<Etcd>) -> Self {
+    async fn new(url: String, ours: Option<SingleMember>, real: Option<Etcd>) -> Self {
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
         let side = Self { channel, _ours: ours, _real: real };
         side.prepare().await;
@@ -59,7 +59,7 @@ impl Side {
     }
 
     async fn ours(flag: &str) -> Self {
-        let ours = Alone::start_with(&[flag]);
+        let ours = SingleMember::start_with(&[flag]);
         Self::new(ours.url.clone(), Some(ours), None).await
     }
 
@@ -246,7 +246,7 @@ fn options_that_cannot_be_meant_are_refused_at_the_start() {
         let directory = tempfile::tempdir().unwrap();
         let flag = format!("--auth-token={value}");
         let own = Member::start(support::BINARY.as_ref(), directory.path(), &["etcd", &flag], &[]);
-        let said = own.ended();
+        let said = own.wait_for_exit();
         assert!(said.contains(&format!("--auth-token: {text}")) || said.contains(text), "{said}");
         let url = format!("http://{}:0", subnet::address());
         let output = Command::new(etcd_program("etcd"))

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::support::prerequisites;
-use crate::support::three_members::Trio;
+use crate::support::three_members::ThreeMembers;
 use crate::support::{shown, wait_for};
 use serde_json::Value;
 
@@ -217,7 +217,7 @@ fn now() -> u64 {
 }
 
 /// The member that leads, by its number.
-fn leader(trio: &Trio) -> usize {
+fn leader(trio: &ThreeMembers) -> usize {
     wait_for("a leader", || {
         [1, 2, 3].into_iter().find(|member| {
             let url = trio.url(*member, 2379) + "/v3/maintenance/status";
@@ -232,9 +232,9 @@ fn leader(trio: &Trio) -> usize {
 #[test]
 fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     let python = prerequisites::tool("K3SUP_TEST_PATRONI", "patroni/bin/python");
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let all = [1, 2, 3];
-    let mut members = trio.begin(&all, &[]);
+    let mut members = trio.start_cluster(&all, &[]);
     let endpoints: Vec<String> = all.iter().map(|member| trio.endpoint(*member, 2379)).collect();
     let endpoints = endpoints.join(",");
     let home = tempfile::tempdir().unwrap();

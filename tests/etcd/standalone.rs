@@ -5,9 +5,9 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::member::Member;
 use crate::support::prerequisites;
-use crate::support::store::{Store, insist};
+use crate::support::store::{Store, retry_transient};
 use crate::support::subnet;
-use crate::support::three_members::Trio;
+use crate::support::three_members::ThreeMembers;
 use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use k3sup_rs::rpc::client::TlsFiles;
@@ -20,7 +20,7 @@ fn run(directory: &Path, arguments: &[&str]) -> Output {
 }
 
 /// Waits until each of these members lists the new one, which asks any of them when it starts.
-fn each_lists(trio: &Trio, members: &[usize], new: u64) {
+fn each_lists(trio: &ThreeMembers, members: &[usize], new: u64) {
     for member in members {
         let store = trio.store(&[*member]);
         wait_for("the new member in each list", || {
@@ -31,7 +31,7 @@ fn each_lists(trio: &Trio, members: &[usize], new: u64) {
 }
 
 /// Waits until each of these members has a key by itself: any two of three may have it alone.
-fn each_has(trio: &Trio, members: &[usize], key: &str) {
+fn each_has(trio: &ThreeMembers, members: &[usize], key: &str) {
     for member in members {
         let store = trio.store(&[*member]);
         wait_for("the key at each", || store.get(key, true).ok().flatten());
@@ -40,14 +40,14 @@ fn each_has(trio: &Trio, members: &[usize], key: &str) {
 
 #[test]
 fn three_members_begin_survive_and_come_back() {
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let all = [1, 2, 3];
     let mut members: Vec<Member> =
         all.iter().map(|member| trio.start(*member, &all, &[])).collect();
     members.iter_mut().for_each(Member::ready);
     let store = trio.store(&all);
     for number in 0..50 {
-        insist("a write", || store.put(&format!("k{number}"), "before"));
+        retry_transient("a write", || store.put(&format!("k{number}"), "before"));
     }
     let (cluster, listed) = wait_for("the names of all", || {
         let known =
@@ -81,7 +81,7 @@ fn three_members_begin_survive_and_come_back() {
     // One that lost its data does not begin a cluster of its own beside the others.
     members[0].kill();
     std::fs::remove_dir_all(trio.directory.path().join("m1")).unwrap();
-    let said = trio.start(1, &all, &[]).ended();
+    let said = trio.start(1, &all, &[]).wait_for_exit();
     assert!(said.contains("has already been bootstrapped"), "{said}");
 
     // It is replaced the way etcd's manual says.
@@ -101,11 +101,11 @@ fn three_members_begin_survive_and_come_back() {
 
 #[test]
 fn one_member_grows_and_one_that_is_removed_ends() {
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let mut first = trio.start(1, &[1], &[]);
     first.ready();
     let store = trio.store(&[1]);
-    insist("a write", || store.put("a", "1"));
+    retry_transient("a write", || store.put("a", "1"));
     store.member_add(&trio.url(2, 2380)).unwrap();
     let mut second = trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]);
     second.ready();
@@ -116,22 +116,22 @@ fn one_member_grows_and_one_that_is_removed_ends() {
         members.iter().find(|member| member.name == "m2").map(|member| member.id)
     });
     store.member_remove(id).unwrap();
-    let said = second.ended();
+    let said = second.wait_for_exit();
     assert!(said.contains("permanently removed from the cluster"), "{said}");
-    let said = trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]).ended();
+    let said = trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]).wait_for_exit();
     assert!(said.contains("permanently removed from the cluster"), "{said}");
-    insist("a write", || store.put("b", "2"));
+    retry_transient("a write", || store.put("b", "2"));
 }
 
 #[test]
 fn the_last_of_three_is_forced_to_be_alone() {
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let all = [1, 2, 3];
     let mut members: Vec<Member> =
         all.iter().map(|member| trio.start(*member, &all, &[])).collect();
     members.iter_mut().for_each(Member::ready);
     let store = trio.store(&all);
-    insist("a write", || store.put("kept", "yes"));
+    retry_transient("a write", || store.put("kept", "yes"));
     each_has(&trio, &[2], "kept");
     drop(members);
     let mut alone = trio.start(2, &all, &["--force-new-cluster"]);
@@ -139,7 +139,7 @@ fn the_last_of_three_is_forced_to_be_alone() {
     let store = trio.store(&[2]);
     assert_eq!(store.get("kept", false).unwrap().as_deref(), Some("yes"));
     assert_eq!(store.members().unwrap().1.len(), 1);
-    insist("a write", || store.put("and", "on"));
+    retry_transient("a write", || store.put("and", "on"));
     alone.kill();
     let mut again = trio.start(2, &all, &[]);
     again.ready();
@@ -184,7 +184,7 @@ fn numbers<'a>(metrics: &'a str, family: &str) -> Vec<&'a str> {
 }
 
 /// What holds of a member that lost its leader, or led and lost its quorum: all as with etcd.
-fn names_no_leader(trio: &Trio, member: usize) {
+fn names_no_leader(trio: &ThreeMembers, member: usize) {
     let url = trio.url(member, 2379);
     let strict = "Grpc-Metadata-Hasleader: true";
     // One that is open already ends by itself, also when it began while there was a leader.
@@ -223,11 +223,11 @@ fn names_no_leader(trio: &Trio, member: usize) {
 
 #[test]
 fn without_a_quorum_nobody_is_named_as_leader() {
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let all = [1, 2, 3];
-    let mut members = trio.begin(&all, &[]);
+    let mut members = trio.start_cluster(&all, &[]);
     let store = trio.store(&all);
-    insist("a write", || store.put("a", "before"));
+    retry_transient("a write", || store.put("a", "before"));
     each_has(&trio, &all, "a");
     let leader = || {
         wait_for("a leader that all name", || {
@@ -292,7 +292,7 @@ fn a_binary_that_is_called_etcd_is_one() {
     assert!(directory.path().join("solo.etcd/member").is_dir());
     let store = Store::plain(&[client.to_owned()]);
     for _ in 0..5 {
-        insist("a write", || store.put("a", "b"));
+        retry_transient("a write", || store.put("a", "b"));
     }
     wait_for("auto compaction", || {
         member.log().contains("completed auto compaction").then_some(())
@@ -353,7 +353,7 @@ fn clients_and_peers_show_certificates() {
     let files =
         |ca: &str| TlsFiles { ca: path(ca), cert: path("client.crt"), key: path("client.key") };
     let store = Store::with(&urls, &files("ca.crt"));
-    insist("a write", || store.put("a", "1"));
+    retry_transient("a write", || store.put("a", "1"));
     assert_eq!(store.members().unwrap().1.len(), 2);
     let curl = |more: &[&str]| {
         let mut command = Command::new(prerequisites::program("curl"));

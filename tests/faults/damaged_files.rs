@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::member::Alone;
+use crate::support::member::SingleMember;
 use crate::support::seed::Random;
 use crate::support::store::Store;
 use k3sup_rs::inventory::{ExtraVars, Inventory};
@@ -84,7 +84,7 @@ fn make(dir: &Path) {
         state.apply(index, 1, Write::Put(put)).unwrap();
     }
     snapfile::write(&dir.join("snapshot"), 7, std::sync::Arc::new(state).export()).unwrap();
-    let member = Alone::start();
+    let member = SingleMember::start();
     let store = Store::plain(std::slice::from_ref(&member.url));
     for key in 0..50 {
         store.put(&format!("key/{key}"), &"v".repeat(500)).unwrap();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Instant;
 
-use crate::support::seed::{Random, most_kills};
+use crate::support::seed::{Random, max_kills};
 use crate::support::{Lab, shown};
 use serde_json::Value as Json;
 
@@ -66,7 +66,7 @@ fn files(lab: &Lab) -> BTreeMap<String, String> {
 fn check(lab: &Lab, cluster: Option<&str>, expected: &BTreeMap<String, String>) {
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), NODES, "{again}");
-    let status = lab.whole(SERVERS, NODES);
+    let status = lab.wait_until_healthy(SERVERS, NODES);
     let id = status["cluster_id"].as_str().unwrap();
     assert_eq!(clusters(lab), BTreeSet::from([id.to_owned()]));
     assert!(cluster.is_none_or(|founded| founded == id), "{cluster:?} was founded, now {id}");
@@ -94,7 +94,7 @@ fn up_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     lab.ok(["lab", "rm", "--yes"]);
 
     let mut cluster: Option<String> = None;
-    let most = most_kills();
+    let most = max_kills();
     let (mut kills, mut checks) = (0, 0);
     while kills < most {
         // Later moments are reached too: each run goes on where the one before was killed.

@@ -143,7 +143,7 @@ fn one_killed_server_is_not_missed() {
         endpoints_answer(&lab);
         agents_stay_ready(&lab, killed_at + 1);
         lab.lab("start", &name(victim));
-        lab.whole(3, 5);
+        lab.wait_until_healthy(3, 5);
         let back = Store::of(&lab, &[victim]);
         let value = wait_for("a read", || back.get("meanwhile", false).ok());
         assert_eq!(value.as_deref(), Some(round));
@@ -178,7 +178,7 @@ fn without_a_quorum_nothing_is_written_and_nothing_lost() {
         for number in others(&[left]) {
             lab.lab("start", &name(number));
         }
-        lab.whole(3, 3);
+        lab.wait_until_healthy(3, 3);
         let (revision, pairs) = wait_for("a read", || all.all().ok());
         assert!(revision >= acknowledged);
         assert_eq!(pairs["kept"], (round.to_owned(), acknowledged));
@@ -196,13 +196,13 @@ fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
     for (victim, power_cut) in [(1, false), (1, true), (3, true)] {
         let key = format!("before-{victim}-{power_cut}");
         let revision = put(&store, &key, "kept");
-        let before = lab.whole(3, 3);
+        let before = lab.wait_until_healthy(3, 3);
         if power_cut {
             lab.lab("kill", &name(victim));
         }
         std::fs::remove_dir_all(lab.host_dir(&name(victim))).unwrap();
         let report = lab.up(&[]);
-        let after = lab.whole(3, 3);
+        let after = lab.wait_until_healthy(3, 3);
         assert_eq!(after["cluster_id"], before["cluster_id"], "{report}");
         assert_eq!(after["ca_hash"], before["ca_hash"], "{report}");
         let (old, new) = (members(&before), members(&after));
@@ -225,7 +225,7 @@ fn servers_that_are_all_down_are_started_together() {
     let store = Store::of(&lab, &[1, 2, 3]);
     for (verb, enabled) in [("stop", false), ("kill", false), ("kill", true)] {
         let revision = put(&store, "kept", verb);
-        let before = lab.whole(3, 3);
+        let before = lab.wait_until_healthy(3, 3);
         lab.ok(["lab", verb]);
         assert!(lab.status().is_none());
         if !enabled {
@@ -236,7 +236,7 @@ fn servers_that_are_all_down_are_started_together() {
             }
         }
         lab.up(&[]);
-        let after = lab.whole(3, 3);
+        let after = lab.wait_until_healthy(3, 3);
         assert_eq!(after["cluster_id"], before["cluster_id"]);
         assert_eq!(members(&after), members(&before));
         let (_, pairs) = wait_for("a read", || store.all().ok());
@@ -267,7 +267,7 @@ fn a_frozen_leader_neither_loses_writes_nor_splits_the_cluster() {
         rustix::process::kill_process(pid, Signal::CONT).unwrap();
         late.join().unwrap()
     });
-    let status = lab.whole(3, 5);
+    let status = lab.wait_until_healthy(3, 5);
     let thawed = Store::of(&lab, &[frozen]);
     let (revision, pairs) = wait_for("a read", || thawed.all().ok());
     assert_eq!(pairs["before"], ("kept".to_owned(), before), "{status:#}");

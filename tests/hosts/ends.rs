@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use crate::fleet::Fleet;
-use crate::support::cluster::{Seen, Writer, assert_one};
-use crate::support::{is_whole, wait_for};
+use crate::support::cluster::{MemberProbe, Writer, assert_one};
+use crate::support::{is_healthy, wait_for};
 
 /// Runs a test in a thread of its own: one that enters the machines' network never leaves it.
 pub fn in_a_thread(test: fn()) {
@@ -20,13 +20,13 @@ pub fn servers(fleet: &Fleet) -> Vec<&str> {
     fleet.groups["servers"].iter().map(String::as_str).collect()
 }
 
-/// The status once it [is whole](is_whole), with all servers and agents of the inventory.
+/// The status once it [is whole](is_healthy), with all servers and agents of the inventory.
 #[track_caller]
 pub fn whole(fleet: &Fleet) -> Json {
     let count = |group: &str| fleet.groups.get(group).map_or(0, Vec::len);
     let (servers, nodes) = (count("servers"), count("servers") + count("agents"));
     wait_for("healthy voters and ready nodes", || {
-        fleet.status().filter(|status| is_whole(status, servers, nodes))
+        fleet.status().filter(|status| is_healthy(status, servers, nodes))
     })
 }
 
@@ -42,7 +42,7 @@ pub fn writer(fleet: &Fleet, prefix: &str) -> Writer {
 #[track_caller]
 pub fn assert_agreed(fleet: &Fleet) -> u64 {
     whole(fleet);
-    let see = |name: &&str| Seen {
+    let see = |name: &&str| MemberProbe {
         name: (*name).to_owned(),
         store: fleet.store(&[name]),
         data: fleet.data(name),

@@ -14,7 +14,7 @@ use k3sup_rs::node::snapshots::inspect::inspect;
 use crate::ends::{assert_agreed, assert_up_changes_nothing, in_a_thread, whole};
 use crate::fleet::{Fleet, Wanted};
 use crate::machines::Login;
-use crate::support::cluster::{Writer, Written};
+use crate::support::cluster::{WriteLog, Writer};
 use crate::support::seed::Random;
 use crate::support::{build, leader, shown, wait_for};
 
@@ -65,7 +65,7 @@ struct Bench {
     round: usize,
     upgrades: usize,
     /// What must be there.
-    written: Vec<Written>,
+    written: Vec<WriteLog>,
 }
 
 #[test]

@@ -169,15 +169,15 @@ impl Others {
     }
 
     #[track_caller]
-    pub(crate) fn verb(&self, args: &[&str]) {
+    pub(crate) fn operate(&self, args: &[&str]) {
         self.ok(&[args, &["-i", &self.adopted, "--yes"]].concat());
     }
 
     /// Replaces the server that founded the cluster, takes a snapshot and goes back to it.
     fn is_mended(&self, nodes: usize) {
-        self.verb(&["replace", "server1"]);
+        self.operate(&["replace", "server1"]);
         self.ok(&["snapshot", "save", "-i", &self.adopted]);
-        self.verb(&["restore", "--snapshot", "latest"]);
+        self.operate(&["restore", "--snapshot", "latest"]);
         let state = state(&self.lab);
         assert_eq!((&state["founded"], &state["resets"]), (&1.into(), &1.into()));
         assert_eq!(state.get("removed_running"), None);
@@ -241,7 +241,7 @@ fn a_cluster_of_k3s_own_installer() {
 #[test]
 fn a_cluster_of_k3s_ansible() {
     let others = Others::new(3, 2);
-    crate::support::k3s::certify(&others.lab);
+    crate::support::k3s::issue_certificates(&others.lab);
     std::fs::write(others.lab.host_dir("server3").join("fake-k3s-unlabelled"), "").unwrap();
     let address = others.lab.server_address(1);
     let config = |more: &str| format!("{more}tls-san: {address}\ntoken: s3cret!\n");
@@ -269,8 +269,8 @@ fn a_cluster_of_k3s_ansible() {
     );
     others.is_adopted_and_grows(4);
     // No node would start again with the token of the installer's files.
-    others.verb(&["token", "rotate"]);
-    others.verb(&["certificate", "rotate-ca"]);
+    others.operate(&["token", "rotate"]);
+    others.operate(&["certificate", "rotate-ca"]);
     others.is_mended(5);
 }
 
@@ -336,7 +336,7 @@ fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
     }
     lab.up(&[]);
     assert_eq!(state(&lab)["founded"], 1);
-    let status = lab.known_status();
+    let status = lab.wait_for_status();
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status}");
     let second = lab.up(&[]);
     assert_eq!(second.matches("changed=0").count(), 3, "{second}");

@@ -161,7 +161,7 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
         ("    datastore_endpoint: etcd\n", 5, "must be like postgres://"),
         ("    k3s_version: v1.36.3+k3s1\n", 5, "give one of `k3s_binary`"),
     ] {
-        lab.say(line);
+        lab.add_vars(line);
         let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
         assert_eq!(output.status.code(), Some(code), "{line}{}", shown(&output));
         assert!(shown(&output).contains(expected), "{line}{}", shown(&output));
@@ -198,7 +198,7 @@ fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
     assert!(!lab.host_dir("server1").join("usr/local/bin/k3s").exists());
 
     // Two servers are as good as three where the data is elsewhere, also before they answer.
-    lab.say("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
+    lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
     let output = lab.run(["preflight", "-i", lab.inventory_path(), "--output", "json"]);
     assert!(!shown(&output).contains("even-servers"), "{}", shown(&output));
 }
@@ -273,7 +273,7 @@ fn images(lab: &Lab) -> Vec<u8> {
     let bytes: Vec<u8> = (0..20_000_003_u32).map(|n| (n / 251).to_le_bytes()[0]).collect();
     let path = lab.dir.path().join("images.tar");
     std::fs::write(&path, &bytes).unwrap();
-    lab.say(&format!("    k3s_airgap_images: {}\n", path.display()));
+    lab.add_vars(&format!("    k3s_airgap_images: {}\n", path.display()));
     bytes
 }
 
@@ -329,7 +329,7 @@ fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
 fn manual_a_real_k3s_comes_up() {
     let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
     let lab = Lab::new(1, 0);
-    lab.say(&format!(
+    lab.add_vars(&format!(
         "    distribution: k3s\n    k3s_binary: {binary}\n    config: {{disable-agent: true}}\n"
     ));
     lab.up(&[]);

@@ -14,7 +14,7 @@ const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 /// Returns a running lab of three servers with this K3s version and encrypted Secrets.
 fn encrypted_cluster(version: &str) -> Lab {
     let lab = k3s::lab_of_version(version, 3, 0, ENCRYPTED);
-    k3s::certify(&lab);
+    k3s::issue_certificates(&lab);
     lab.up(&[]);
     lab
 }
@@ -65,7 +65,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
     others.adopt_with_fake();
     others.edit("        config:\n", "        config:\n          secrets-encryption: true\n");
 
-    others.verb(&["secrets-encrypt", "enable"]);
+    others.operate(&["secrets-encrypt", "enable"]);
     for (host, config) in SERVERS.iter().zip(&configs) {
         let path = others.lab.host_dir(host).join("etc/rancher/k3s/config.yaml");
         assert_eq!(&std::fs::read_to_string(path).unwrap(), config, "{host}");
@@ -78,7 +78,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
 #[test]
 fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_address() {
     let others = Others::new(1, 0);
-    k3s::certify(&others.lab);
+    k3s::issue_certificates(&others.lab);
     let data_dir = others.lab.host_dir("server1").join("srv/k3s");
     let flags = [
         "--cluster-init",
@@ -93,16 +93,16 @@ fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_add
     others.install("server1", &node);
     others.adopt_with_fake();
 
-    others.verb(&["secrets-encrypt", "rotate-keys"]);
+    others.operate(&["secrets-encrypt", "rotate-keys"]);
     let status = others.ok(&["secrets-encrypt", "status", "-i", &others.adopted]);
     assert!(status.contains("aescbckey-") && status.contains("the same keys"), "{status}");
-    others.verb(&["certificate", "rotate"]);
-    others.verb(&["certificate", "rotate-ca"]);
+    others.operate(&["certificate", "rotate"]);
+    others.operate(&["certificate", "rotate-ca"]);
     assert_eq!(state(&others.lab)["first_ca"].as_object().unwrap().len(), 1);
 
     // The directory is the user's choice, so it may hold more than K3s's files.
     std::fs::write(data_dir.join("notes.txt"), "mine").unwrap();
-    others.verb(&["reset"]);
+    others.operate(&["reset"]);
     let left: Vec<_> =
         data_dir.read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["notes.txt"]);
@@ -115,20 +115,20 @@ fn an_interrupted_enable_is_completed_when_the_first_server_runs_only_etcd() {
     lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
     lab.replace_in_inventory("server3: {", "server3: {server_role: control-plane, ");
     lab.up(&[]);
-    lab.say(ENCRYPTED);
+    lab.add_vars(ENCRYPTED);
     let enabled = run_on_host(&lab, "server2", "enable");
     assert!(enabled.contains("secrets-encryption enabled"), "{enabled}");
     let status = ["secrets-encrypt", "status", "-i", lab.inventory_path()];
     let pending = shown(&lab.run(status));
     assert!(pending.contains("was interrupted, run it again"), "{pending}");
-    let check = lab.verb(&["secrets-encrypt", "enable", "--check"]);
+    let check = lab.operate(&["secrets-encrypt", "enable", "--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
 
-    lab.verb_ok(&["secrets-encrypt", "enable"]);
+    lab.operate_ok(&["secrets-encrypt", "enable"]);
     assert_one_key_everywhere(&lab);
     assert!(lab.ok(status).contains("All servers have the same keys."));
     let starts = server_starts(&lab);
-    lab.verb_ok(&["secrets-encrypt", "enable"]);
+    lab.operate_ok(&["secrets-encrypt", "enable"]);
     assert_eq!(server_starts(&lab), starts, "nothing is left to do");
 }
 
@@ -141,18 +141,18 @@ fn no_server_is_restarted_while_secrets_are_being_reencrypted() {
     assert!(interrupted.contains("deadline exceeded"), "{interrupted}");
 
     let starts = server_starts(&lab);
-    let impatient = lab.verb(&["token", "rotate", "-e", "reencrypt_timeout=2"]);
+    let impatient = lab.operate(&["token", "rotate", "-e", "reencrypt_timeout=2"]);
     assert!(shown(&impatient).contains("still re-encrypting"), "{}", shown(&impatient));
     assert_eq!(server_starts(&lab), starts);
 
-    lab.verb_ok(&["secrets-encrypt", "rotate-keys"]);
+    lab.operate_ok(&["secrets-encrypt", "rotate-keys"]);
     assert_one_key_everywhere(&lab);
     assert_eq!(state(&lab)["key_rotations"], 1, "the earlier rotation is completed");
     assert_eq!(server_starts(&lab).last(), Some(&json!("server2")));
 
     // A rotation that outlasts K3s's own command is waited for, too.
     slow_down_reencryption(&lab, 1);
-    lab.verb_ok(&["secrets-encrypt", "rotate-keys"]);
+    lab.operate_ok(&["secrets-encrypt", "rotate-keys"]);
     assert_one_key_everywhere(&lab);
     assert_eq!(state(&lab)["key_rotations"], 2);
 }
@@ -167,7 +167,7 @@ fn a_rotation_that_k3s_abandoned_is_not_followed_by_another() {
     assert_eq!(state(&lab)["abandoned_reencryptions"], 1);
 
     // On server1 K3s would accept it, and overwrite the key that some Secrets are encrypted with.
-    let refused = lab.verb(&["secrets-encrypt", "rotate-keys"]);
+    let refused = lab.operate(&["secrets-encrypt", "rotate-keys"]);
     assert_eq!(refused.status.code(), Some(2), "{}", shown(&refused));
     let expected = "K3s on server2 did not complete its last key rotation";
     assert!(shown(&refused).contains(expected), "{}", shown(&refused));
@@ -179,7 +179,7 @@ fn rotations_are_refused_where_servers_copy_a_peers_disk() {
     let lab = encrypted_cluster("v1.31.6+k3s1");
     let starts = server_starts(&lab);
     for command in [["secrets-encrypt", "rotate-keys"], ["certificate", "rotate-ca"]] {
-        let refused = lab.verb(&command);
+        let refused = lab.operate(&command);
         assert_eq!(refused.status.code(), Some(2), "{}", shown(&refused));
         assert!(shown(&refused).contains("1.31.7, 1.32.3 or later"), "{}", shown(&refused));
     }
@@ -191,9 +191,9 @@ fn rotations_are_refused_where_servers_copy_a_peers_disk() {
 fn a_single_old_server_rotates_its_key_but_not_with_a_broken_rotate_ca() {
     let lab = k3s::lab_of_version("v1.31.1+k3s1", 1, 0, ENCRYPTED);
     lab.up(&[]);
-    lab.verb_ok(&["secrets-encrypt", "rotate-keys"]);
+    lab.operate_ok(&["secrets-encrypt", "rotate-keys"]);
     assert_eq!(state(&lab)["key_rotations"], 1);
-    let refused = shown(&lab.verb(&["certificate", "rotate-ca"]));
+    let refused = shown(&lab.operate(&["certificate", "rotate-ca"]));
     assert!(refused.contains("keeps servers from starting"), "{refused}");
 }
 
@@ -214,7 +214,7 @@ fn no_command_restarts_a_server_while_it_re_encrypts() {
         run_on_host(&lab, "server1", "rotate-keys");
         assert!(state(&lab).to_string().contains(r#""reencryption""#), "no rotation is active");
         let starts = server_starts(&lab).len();
-        lab.verb_ok(command);
+        lab.operate_ok(command);
         assert_eq!(server_starts(&lab).len(), starts + 1, "{command:?}");
         assert_eq!(state(&lab).get("abandoned_reencryptions"), None, "{command:?}");
     }

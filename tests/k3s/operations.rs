@@ -77,7 +77,7 @@ fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
     ] {
         let wrong = format!("    snapshot: {wrong}\n");
         lab.replace_in_inventory("    snapshot: {}\n", &wrong);
-        let output = lab.verb(&["up"]);
+        let output = lab.operate(&["up"]);
         assert_eq!(output.status.code(), Some(5), "{wrong}: {}", shown(&output));
         assert!(shown(&output).contains(why), "{wrong}: {}", shown(&output));
         lab.replace_in_inventory(&wrong, "    snapshot: {}\n");
@@ -90,7 +90,7 @@ fn certificates_are_made_anew(lab: &Lab) {
     let before = started(lab);
     let version = lab.host_dir("server3").join("fake-k3s-version");
     std::fs::write(&version, "v1.21.2+k3s1").unwrap();
-    let refused = lab.verb(&["certificate", "rotate"]);
+    let refused = lab.operate(&["certificate", "rotate"]);
     assert_eq!(refused.status.code(), Some(2), "{}", shown(&refused));
     assert!(shown(&refused).contains("Nothing was touched"), "{}", shown(&refused));
     assert_eq!(started(lab), before, "nobody was restarted");
@@ -98,12 +98,12 @@ fn certificates_are_made_anew(lab: &Lab) {
 
     let broken = lab.host_dir("server1").join("fake-k3s-keeps-certificates");
     std::fs::write(&broken, "").unwrap();
-    let failed = lab.verb(&["certificate", "rotate"]);
+    let failed = lab.operate(&["certificate", "rotate"]);
     assert_eq!(failed.status.code(), Some(2), "{}", shown(&failed));
     versions(lab, 3, 4);
     std::fs::remove_file(broken).unwrap();
 
-    lab.verb_ok(&["certificate", "rotate"]);
+    lab.operate_ok(&["certificate", "rotate"]);
     versions(lab, 3, 4);
     let rotated = state(lab)["rotated"].to_string();
     for host in ["server1", "server2", "server3", "agent1"] {
@@ -120,7 +120,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     std::fs::write(hostname, "ip-10-0-0-2").unwrap();
     lab.up(&[]);
     versions(&lab, 3, 4);
-    lab.verb_ok(&["restart"]);
+    lab.operate_ok(&["restart"]);
     versions(&lab, 3, 4);
     assert_up_changes_nothing(&lab, 4);
     certificates_are_made_anew(&lab);
@@ -128,11 +128,11 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     let next = release(&lab, "v1.37.0+k3s1");
     let to = next.to_str().unwrap();
     let far = release(&lab, "v1.38.0+k3s1");
-    let refused = lab.verb(&["upgrade", "--to", far.to_str().unwrap()]);
+    let refused = lab.operate(&["upgrade", "--to", far.to_str().unwrap()]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
-    let unknown = lab.verb(&["upgrade", "--to", "newest"]);
+    let unknown = lab.operate(&["upgrade", "--to", "newest"]);
     assert_eq!(unknown.status.code(), Some(5), "{}", shown(&unknown));
-    let said = lab.verb_ok(&["upgrade", "--to", to]);
+    let said = lab.operate_ok(&["upgrade", "--to", to]);
     assert!(said.contains("Say so in the inventory, too"), "{said}");
     assert_eq!(versions(&lab, 3, 4), vec!["v1.37.0+k3s1"; 4]);
     let state = cluster(&lab);
@@ -148,12 +148,12 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     lab.replace_in_inventory(fake(), to);
     assert_up_changes_nothing(&lab, 4);
 
-    lab.verb_ok(&["replace", "server2"]);
+    lab.operate_ok(&["replace", "server2"]);
     versions(&lab, 3, 4);
-    lab.verb_ok(&["replace", "agent1"]);
+    lab.operate_ok(&["replace", "agent1"]);
     versions(&lab, 3, 4);
     assert_up_changes_nothing(&lab, 4);
-    lab.verb_ok(&["remove", "agent1"]);
+    lab.operate_ok(&["remove", "agent1"]);
     versions(&lab, 3, 3);
     assert_eq!(
         cluster(&lab)["drained"],
@@ -170,7 +170,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
         format!("    agents:\n      hosts:\n        agent1: {{ansible_host: {}.21}}\n", lab.net);
     lab.replace_in_inventory(&agents, "");
     lab.lab("kill", "server3");
-    let said = lab.verb_ok(&["remove", "server3"]);
+    let said = lab.operate_ok(&["remove", "server3"]);
     assert!(said.contains("server3: {ansible_host"), "{said}");
     versions(&lab, 2, 2);
     let state = cluster(&lab);

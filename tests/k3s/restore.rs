@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::support::k3s::{lab, state};
 use crate::support::s3::S3;
-use crate::support::seed::{Random, most_kills};
+use crate::support::seed::{Random, max_kills};
 use crate::support::{Lab, wait_for};
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::inspect::inspect;
@@ -230,7 +230,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     kubectl(&lab, "server1", &["create", "configmap", "saved"]);
     let file = snapshot(&lab, "mine");
     let how = ["--snapshot", text(&file)];
-    let most = most_kills();
+    let most = max_kills();
     let (mut kills, mut ends) = (0, 0);
     while kills < most {
         let lines = 1 + usize::try_from(random.below(8)).unwrap();

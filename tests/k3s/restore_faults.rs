@@ -52,7 +52,7 @@ fn files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Returns an adopted cluster with a snapshot, and an object that is newer than the snapshot.
 fn adopted_cluster() -> Others {
     let others = Others::new(3, 1);
-    k3s::certify(&others.lab);
+    k3s::issue_certificates(&others.lab);
     install_as_k3s_ansible(&others);
     others.adopt_with_fake();
     create(&others.lab, "saved");
@@ -129,7 +129,7 @@ fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
         std::fs::write(&fault, stage).unwrap();
         let output = fails(&others, &[&restore[..], &["-e", &other]].concat(), 2);
         assert!(output.contains("no space left on device"), "{output}");
-        others.verb(&["restore", "--rollback"]);
+        others.operate(&["restore", "--rollback"]);
         assert_eq!(configmaps(lab), "saved later", "{stage}");
         assert!(files(lab) == before, "{stage}: {:#?}", files(lab).keys());
     }
@@ -137,7 +137,7 @@ fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
 
     fails(&others, &restore, 2);
     std::fs::remove_file(fault).unwrap();
-    others.verb(&["restore", "--resume"]);
+    others.operate(&["restore", "--resume"]);
     assert_eq!(configmaps(lab), "saved");
     assert_ne!(state(lab)["alive"]["agent1"], agent, "the agent has kept its caches");
 }
@@ -157,10 +157,10 @@ fn a_rollback_leaves_empty_hosts_empty() {
         "-i",
         lab.inventory_path(),
     ]);
-    lab.verb_ok(&["reset"]);
+    lab.operate_ok(&["reset"]);
     std::fs::write(lab.host_dir("server1").join("fake-k3s-reset-fails"), "renamed").unwrap();
     lab.refused("restore", &["--snapshot", "snapshot.db"], 2);
-    lab.verb_ok(&["restore", "--rollback"]);
+    lab.operate_ok(&["restore", "--rollback"]);
     for entry in ["db/etcd", "tls", "cred", "fence.json"] {
         assert!(!server_dir(&lab, "server1").join(entry).exists(), "{entry}");
     }
@@ -174,18 +174,18 @@ fn restore_across(rotate: &[&str]) {
         SERVERS.map(|host| std::fs::read_to_string(server_dir(lab, host).join("token")).unwrap())
     };
     let old = tokens();
-    others.verb(rotate);
+    others.operate(rotate);
     let new = tokens();
     assert_ne!(old, new);
     for (command, token, objects) in [
         (&["restore", "--snapshot", "latest"][..], old, "saved"),
         (&["restore", "--rollback"], new, "saved later"),
     ] {
-        others.verb(command);
+        others.operate(command);
         assert_eq!((tokens(), configmaps(lab).as_str()), (token.clone(), objects));
         let kept = others.ok(&["token", "show", "-i", &others.adopted]);
         assert!(token[0].ends_with(kept.rsplit(':').next().unwrap()), "{command:?}");
-        others.verb(&["restart"]);
+        others.operate(&["restart"]);
         let output = others.up(&[]);
         assert_eq!(output.matches("changed=0").count(), 4, "{output}");
     }
@@ -219,16 +219,16 @@ fn a_restore_goes_across_enabling_and_rotating_encryption() {
     };
     lab.up(&[]);
     save("plaintext");
-    lab.say("    config: {secrets-encryption: true}\n");
-    lab.verb_ok(&["secrets-encrypt", "enable"]);
+    lab.add_vars("    config: {secrets-encryption: true}\n");
+    lab.operate_ok(&["secrets-encrypt", "enable"]);
     let old = keys();
     save("encrypted");
-    lab.verb_ok(&["secrets-encrypt", "rotate-keys"]);
+    lab.operate_ok(&["secrets-encrypt", "rotate-keys"]);
     assert_ne!(keys(), old);
 
-    lab.verb_ok(&["restore", "--snapshot", "encrypted"]);
+    lab.operate_ok(&["restore", "--snapshot", "encrypted"]);
     assert_eq!(keys(), old);
-    lab.verb_ok(&["restore", "--snapshot", "plaintext"]);
+    lab.operate_ok(&["restore", "--snapshot", "plaintext"]);
     assert_eq!((keys(), state(&lab).get("keys_apart")), (old, None));
 }
 

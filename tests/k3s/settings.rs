@@ -32,7 +32,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
     assert!(shown(&early).contains("`secrets-encryption: true`"), "{}", shown(&early));
 
     // Each server would make a key of its own.
-    lab.say("    config: {secrets-encryption: true}\n");
+    lab.add_vars("    config: {secrets-encryption: true}\n");
     let up = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(up.status.code(), Some(2), "{}", shown(&up));
     assert!(shown(&up).contains("secrets-encrypt enable"), "{}", shown(&up));
@@ -79,15 +79,15 @@ fn servers_keep_the_store_or_run_the_api() {
     lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
     lab.replace_in_inventory("server3: {", "server3: {server_role: control-plane, ");
     lab.up(&[]);
-    let status = lab.known_status();
+    let status = lab.wait_for_status();
     assert_eq!(status["members"].as_array().unwrap().len(), 1, "{status}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), 4, "{status}");
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 
     // What is asked of the API is asked where it is.
-    lab.verb_ok(&["restart"]);
-    lab.verb_ok(&["remove", "agent1"]);
+    lab.operate_ok(&["restart"]);
+    lab.operate_ok(&["remove", "agent1"]);
     assert!(state(&lab)["clusters"].as_object().unwrap().values().all(|cluster| {
         cluster["nodes"]["agent1"].is_null() && cluster["passwords"]["agent1"].is_null()
     }));

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use crate::support::bucket::{Manner, Service};
+use crate::support::bucket::{MockS3, Quirks};
 use crate::support::k3s::{self, Release};
 use crate::support::subnet;
 use crate::support::{Lab, shown};
@@ -29,12 +29,12 @@ fn with_s3(endpoint: &str, more: &str) -> String {
     )
 }
 
-fn bucket() -> Service {
-    Service::start(Manner::default())
+fn bucket() -> MockS3 {
+    MockS3::start(Quirks::default())
 }
 
 /// Puts `count` old snapshots of server1 into the bucket.
-fn fill(s3: &Service, base: &str, count: usize) {
+fn fill(s3: &MockS3, base: &str, count: usize) {
     for number in 0..count {
         let mut stream = TcpStream::connect(&s3.endpoint).unwrap();
         let path = format!("/b/{base}-server1-{}", 1_700_000_000 + number);
@@ -67,7 +67,7 @@ fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
     assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
-    lab.verb_ok(&["snapshot", "rm", &name, "--from", "server1"]);
+    lab.operate_ok(&["snapshot", "rm", &name, "--from", "server1"]);
     assert!(!is_local(&lab, "server1", &name));
     assert_eq!(s3.objects(), [name]);
 }
@@ -82,7 +82,7 @@ fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
     fill(&s3, "before-restore", 9);
     let (name, _) = save(&lab, &[]);
     assert_eq!(s3.objects().len(), 19);
-    lab.verb_ok(&["restore", "--snapshot", &name]);
+    lab.operate_ok(&["restore", "--snapshot", &name]);
     assert_eq!(s3.objects().len(), 20, "{:?}", s3.objects());
 }
 
@@ -141,7 +141,7 @@ fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
     assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
     let (name, warnings) = save(&lab, &[]);
     assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
-    let removed = lab.verb(&["snapshot", "rm", &name, "--from", "server1"]);
+    let removed = lab.operate(&["snapshot", "rm", &name, "--from", "server1"]);
     assert!(removed.status.success() && !is_local(&lab, "server1", &name), "{}", shown(&removed));
     assert_eq!(s3.objects(), [name]);
 }
@@ -164,7 +164,7 @@ fn status_and_doctor_report_the_age_of_the_newest_snapshot() {
     let directory = lab.host_dir("server1").join("var/lib/rancher/k3s/server/db/snapshots");
     std::fs::create_dir_all(&directory).unwrap();
     std::fs::write(directory.join("etcd-snapshot-server1-1700009999"), "x").unwrap();
-    let standing = &lab.known_status()["snapshots"][0];
+    let standing = &lab.wait_for_status()["snapshots"][0];
     assert_eq!(standing["last_unix_s"], 1_700_009_999, "{standing}");
     assert_eq!(standing["uploaded_unix_s"], 1_700_000_000, "{standing}");
     assert!(finding()["message"].as_str().unwrap().contains("on its own disk only"));

@@ -20,7 +20,7 @@ const KILLED_AFTER: [usize; 4] = [1, 2, 2, 4];
 /// Three servers that can be asked, and an agent.
 fn lab(vars: &str) -> Lab {
     let lab = k3s::lab(3, 1, vars);
-    k3s::certify(&lab);
+    k3s::issue_certificates(&lab);
     lab
 }
 

@@ -92,7 +92,7 @@ fn reset_keeps_a_directory_that_the_configuration_file_shares() {
         "server1",
         &Node { service: "k3s", command: "server", flags: &flags, ..Node::default() },
     );
-    others.lab.verb_ok(&["reset"]);
+    others.lab.operate_ok(&["reset"]);
     assert!(etc.join("fstab").exists());
     assert!(!etc.join("k3s.conf.yaml").exists());
 }

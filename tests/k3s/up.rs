@@ -46,7 +46,7 @@ fn up_fails_until_a_pod_can_start_on_every_new_node() {
 
     // A new setting may be what breaks the runtime.
     std::fs::write(&broken, "").unwrap();
-    lab.say("    config: {snapshotter: native}\n");
+    lab.add_vars("    config: {snapshotter: native}\n");
     assert_up_fails_on_agent(&lab);
 }
 

@@ -72,8 +72,8 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
     refused("upgrade", &["--to", &next], "cannot delete Pods", json!(["agent1"]));
 
     std::fs::remove_file(bare_pod).unwrap();
-    lab.verb_ok(&["upgrade", "--to", &next]);
-    lab.verb_ok(&["reboot", "--all", "--limit", "agent1"]);
+    lab.operate_ok(&["upgrade", "--to", &next]);
+    lab.operate_ok(&["reboot", "--all", "--limit", "agent1"]);
     assert_runs(&lab, "agent1", &next, NEXT);
     assert_eq!(cluster(&lab)["cordoned"], json!(["agent1"]), "the operator's cordon stays");
 }
@@ -125,7 +125,7 @@ fn air_gap_images_reach_all_nodes_before_the_first_restart() {
     let lab = lab(1, 1, "");
     let archive = lab.dir.path().join("images.tar");
     std::fs::write(&archive, "old images").unwrap();
-    lab.say(&format!("    k3s_airgap_images: {}\n", archive.display()));
+    lab.add_vars(&format!("    k3s_airgap_images: {}\n", archive.display()));
     lab.up(&[]);
     std::fs::write(&archive, "new images").unwrap();
     // The run ends at the first server.
@@ -158,10 +158,10 @@ fn a_cgroup_v1_host_gets_1_35_only_if_its_kubelet_accepts_that() {
     refused("up");
 
     // `up` applies the inventory's settings, and `upgrade` does not.
-    lab.say("    config: {kubelet-arg: [fail-cgroupv1=false]}\n");
+    lab.add_vars("    config: {kubelet-arg: [fail-cgroupv1=false]}\n");
     lab.refused("up", &["--check", "-e", &named], 7);
     refused("upgrade");
     lab.up(&[]);
-    lab.verb_ok(&["upgrade", "--to", &new]);
+    lab.operate_ok(&["upgrade", "--to", &new]);
     assert_runs(&lab, "agent1", &new, "v1.35.6+k3s1");
 }

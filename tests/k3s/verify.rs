@@ -108,7 +108,7 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
 #[test]
 fn a_server_whose_data_is_in_no_etcd_is_not_drilled() {
     let lab = lab(1, 0);
-    lab.say("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
+    lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
     lab.up(&[]);
     let refused = lab.run(["verify", "-i", lab.inventory_path()]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));

@@ -67,7 +67,7 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
         let verbs = [&["up"][..], &["upgrade"], &["replace", "agent1"]];
         let count = if version.starts_with("v1.34") { verbs.len() } else { 1 };
         for verb in verbs.iter().take(count) {
-            let output = lab.verb(&[*verb, &file[..]].concat());
+            let output = lab.operate(&[*verb, &file[..]].concat());
             assert_eq!(output.status.code(), Some(6), "{verb:?} {version}: {}", shown(&output));
             let said = shown(&output);
             assert!(said.contains("v1.33.5+k3s1") && said.contains(version), "{verb:?}: {said}");
@@ -92,10 +92,10 @@ fn replace_and_remove_change_the_k3s_of_no_other_node() {
             assert_eq!(state(&lab)["alive"][host], processes[host], "{host} was restarted");
         }
     };
-    lab.verb_ok(&["replace", "agent2"]);
+    lab.operate_ok(&["replace", "agent2"]);
     assert_untouched();
     assert_eq!(std::fs::read(program(&lab, "agent2")).unwrap(), std::fs::read(&older).unwrap());
-    lab.verb_ok(&["remove", "agent2"]);
+    lab.operate_ok(&["remove", "agent2"]);
     assert_untouched();
 }
 
@@ -113,7 +113,7 @@ fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
     lab.replace_in_inventory(fake(), &running);
     lab.up(&[]);
     let upgrade = |to: &str| {
-        let output = lab.verb(&["upgrade", "--to", to, "-e", "k3s_start_timeout=3"]);
+        let output = lab.operate(&["upgrade", "--to", to, "-e", "k3s_start_timeout=3"]);
         assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
         shown(&output)
     };

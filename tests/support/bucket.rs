@@ -1,5 +1,5 @@
-//! A small S3 that behaves as a service does where services differ: what Amazon, Google and Backblaze document,
-//! and what their users ran into. `support::s3` has real servers, which are more lenient.
+//! A mock S3 server that reproduces the documented differences between Amazon, Google and
+//! Backblaze. The real servers in `support::s3` are more lenient.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -11,37 +11,37 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
 
-/// How a service differs.
+/// The ways in which the mock differs from a lenient server.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Manner {
-    /// Object Lock: no object and no part without a checksum, which is more than the signature's.
+pub struct Quirks {
+    /// Object Lock is on: objects and parts need a checksum in addition to the signature.
     pub locked: bool,
-    /// Knows none of Amazon's newer checksum headers: Backblaze.
+    /// Rejects Amazon's newer checksum headers, as Backblaze does.
     pub old: bool,
-    /// Removes one object at a time: Google.
+    /// Deletes only one object per request, as Google does.
     pub single: bool,
-    /// Takes only what is signed for this region.
+    /// Accepts only requests that are signed for this region.
     pub region: Option<&'static str>,
-    /// So many requests get no answer.
+    /// The number of initial requests that get no response.
     pub silent: usize,
-    /// No part gets an answer.
+    /// Uploads of parts get no response.
     pub stuck: bool,
 }
 
-/// A running one. It ends with the test.
-pub struct Service {
-    /// `host:port`.
+/// A running mock server. It lives until the test process exits.
+pub struct MockS3 {
+    /// The address, as `host:port`.
     pub endpoint: String,
-    held: Arc<Mutex<Held>>,
+    state: Arc<Mutex<BucketState>>,
 }
 
 #[derive(Default)]
-struct Held {
+struct BucketState {
     silent: usize,
     uploads: usize,
     objects: BTreeMap<String, Vec<u8>>,
     parts: BTreeMap<(String, usize), Vec<u8>>,
-    begun: Vec<String>,
+    started_at: Vec<String>,
 }
 
 struct Request {
@@ -52,50 +52,51 @@ struct Request {
     body: Vec<u8>,
 }
 
-type Answer = (u16, Vec<(&'static str, String)>, Vec<u8>);
+type Response = (u16, Vec<(&'static str, String)>, Vec<u8>);
 
-impl Service {
-    /// Starts one on a loopback address.
-    pub fn start(manner: Manner) -> Self {
+impl MockS3 {
+    /// Starts a server on an unused loopback address.
+    pub fn start(quirks: Quirks) -> Self {
         let listener = TcpListener::bind((super::subnet::address(), 0)).unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
-        let held = Arc::new(Mutex::new(Held { silent: manner.silent, ..Held::default() }));
-        let shared = Arc::clone(&held);
+        let state =
+            Arc::new(Mutex::new(BucketState { silent: quirks.silent, ..BucketState::default() }));
+        let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let held = Arc::clone(&shared);
-                std::thread::spawn(move || serve(&client, manner, &held));
+                let state = Arc::clone(&shared);
+                std::thread::spawn(move || serve(&client, quirks, &state));
             }
         });
-        Self { endpoint, held }
+        Self { endpoint, state }
     }
 
-    /// Names of all objects.
+    /// Returns the names of all objects.
     pub fn objects(&self) -> Vec<String> {
-        self.held.lock().unwrap().objects.keys().cloned().collect()
+        self.state.lock().unwrap().objects.keys().cloned().collect()
     }
 
-    /// How many uploads were begun, and neither finished nor aborted.
+    /// Returns the number of multipart uploads that were neither completed nor aborted.
     pub fn unfinished(&self) -> usize {
-        self.held.lock().unwrap().begun.len()
+        self.state.lock().unwrap().started_at.len()
     }
 }
 
-fn serve(client: &TcpStream, manner: Manner, held: &Mutex<Held>) -> Option<()> {
+fn serve(client: &TcpStream, quirks: Quirks, state: &Mutex<BucketState>) -> Option<()> {
     let mut reader = BufReader::new(client.try_clone().unwrap());
     while let Some(request) = read(&mut reader) {
         let is_silent = {
-            let silent = &mut held.lock().unwrap().silent;
+            let silent = &mut state.lock().unwrap().silent;
             let is_silent = *silent > 0;
             *silent = silent.saturating_sub(1);
-            is_silent || (manner.stuck && request.query.contains_key("partNumber"))
+            is_silent || (quirks.stuck && request.query.contains_key("partNumber"))
         };
         if is_silent {
             std::thread::sleep(Duration::from_secs(60));
             return None;
         }
-        let (status, headers, body) = refusal(&request, manner)
-            .unwrap_or_else(|| answer(&request, &mut held.lock().unwrap()));
+        let (status, headers, body) = refusal(&request, quirks)
+            .unwrap_or_else(|| answer(&request, &mut state.lock().unwrap()));
         let mut head = vec![format!("HTTP/1.1 {status} X")];
         if !headers.iter().any(|(name, _)| *name == "Content-Length") {
             head.push(format!("Content-Length: {}", body.len()));
@@ -113,7 +114,7 @@ fn read(reader: &mut BufReader<TcpStream>) -> Option<Request> {
     reader.read_line(&mut line).ok()?;
     let mut words = line.split(' ');
     let (method, target) = (words.next()?.to_owned(), words.next()?.to_owned());
-    // A proxy is asked for a whole URL.
+    // A request to a proxy has an absolute URL.
     let target = target
         .split_once("://")
         .map_or(target.as_str(), |(_, rest)| &rest[rest.find('/').unwrap()..]);
@@ -134,28 +135,28 @@ fn read(reader: &mut BufReader<TcpStream>) -> Option<Request> {
     Some(Request { method, path: path.to_owned(), query, headers, body })
 }
 
-fn error(status: u16, code: &str, message: &str) -> Answer {
+fn error(status: u16, code: &str, message: &str) -> Response {
     let text = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
     (status, Vec::new(), text.into_bytes())
 }
 
-/// What the service's manner says against a request.
-fn refusal(request: &Request, manner: Manner) -> Option<Answer> {
+/// Returns the error response if one of the quirks rejects the request.
+fn refusal(request: &Request, quirks: Quirks) -> Option<Response> {
     let has = |start: &str| request.headers.keys().find(|name| name.starts_with(start));
-    if let Some(region) = manner.region
+    if let Some(region) = quirks.region
         && !request.headers.get("authorization")?.contains(&format!("/{region}/s3/"))
     {
         let message = "the authorization header is malformed; the region is wrong";
         let (status, _, body) = error(400, "AuthorizationHeaderMalformed", message);
         return Some((status, vec![("x-amz-bucket-region", region.to_owned())], body));
     }
-    if manner.old
+    if quirks.old
         && let Some(name) = has("x-amz-checksum-").or(has("x-amz-sdk-checksum-"))
     {
         let message = format!("Unsupported header '{name}' received for this API call.");
         return Some(error(400, "InvalidArgument", &message));
     }
-    if manner.single && request.method == "POST" && request.query.contains_key("delete") {
+    if quirks.single && request.method == "POST" && request.query.contains_key("delete") {
         return Some(error(400, "InvalidArgument", "Invalid argument."));
     }
     if request.method != "PUT" {
@@ -167,7 +168,7 @@ fn refusal(request: &Request, manner: Manner) -> Option<Answer> {
             "BadDigest",
             "The Content-MD5 you specified did not match what we received.",
         )),
-        None if manner.locked && has("x-amz-checksum-").is_none() => {
+        None if quirks.locked && has("x-amz-checksum-").is_none() => {
             let message = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put requests with Object Lock";
             Some(error(400, "InvalidRequest", message))
         }
@@ -175,7 +176,7 @@ fn refusal(request: &Request, manner: Manner) -> Option<Answer> {
     }
 }
 
-fn answer(request: &Request, held: &mut Held) -> Answer {
+fn answer(request: &Request, state: &mut BucketState) -> Response {
     let key =
         request.path.trim_start_matches('/').split_once('/').map_or("", |(_, key)| key).to_owned();
     let etag = |body: &[u8]| vec![("ETag", format!("\"{}\"", hex::encode(Md5::digest(body))))];
@@ -184,41 +185,41 @@ fn answer(request: &Request, held: &mut Held) -> Answer {
         ("PUT", Some(upload)) => {
             let number = request.query["partNumber"].parse().unwrap();
             let headers = etag(&request.body);
-            held.parts.insert((upload, number), request.body.clone());
+            state.parts.insert((upload, number), request.body.clone());
             (200, headers, Vec::new())
         }
         ("PUT", None) => {
-            held.objects.insert(key, request.body.clone());
+            state.objects.insert(key, request.body.clone());
             (200, etag(&request.body), Vec::new())
         }
         ("POST", None) => {
-            held.uploads += 1;
-            let id = format!("u{}", held.uploads);
-            held.begun.push(id.clone());
+            state.uploads += 1;
+            let id = format!("u{}", state.uploads);
+            state.started_at.push(id.clone());
             let text = format!(
                 "<InitiateMultipartUploadResult><UploadId>{id}</UploadId></InitiateMultipartUploadResult>"
             );
             (200, Vec::new(), text.into_bytes())
         }
         ("POST", Some(upload)) => {
-            let parts = held.parts.iter().filter(|((id, _), _)| *id == upload);
+            let parts = state.parts.iter().filter(|((id, _), _)| *id == upload);
             let whole: Vec<u8> = parts.flat_map(|(_, part)| part.clone()).collect();
-            held.begun.retain(|id| *id != upload);
-            held.objects.insert(key, whole);
+            state.started_at.retain(|id| *id != upload);
+            state.objects.insert(key, whole);
             let text =
                 "<CompleteMultipartUploadResult><ETag>x</ETag></CompleteMultipartUploadResult>";
             (200, Vec::new(), text.as_bytes().to_vec())
         }
         ("DELETE", Some(upload)) => {
-            held.begun.retain(|id| *id != upload);
+            state.started_at.retain(|id| *id != upload);
             (204, Vec::new(), Vec::new())
         }
         ("DELETE", None) => {
-            held.objects.remove(&key);
+            state.objects.remove(&key);
             (204, Vec::new(), Vec::new())
         }
-        _ if key.is_empty() => list(request, held),
-        (method, _) => match held.objects.get(&key) {
+        _ if key.is_empty() => list(request, state),
+        (method, _) => match state.objects.get(&key) {
             None => error(404, "NoSuchKey", "The specified key does not exist."),
             Some(body) => {
                 let mut headers = etag(body);
@@ -230,10 +231,10 @@ fn answer(request: &Request, held: &mut Held) -> Answer {
     }
 }
 
-/// The objects of one folder, without those below it.
-fn list(request: &Request, held: &Held) -> Answer {
+/// Lists the objects in one folder, without those in its subfolders.
+fn list(request: &Request, state: &BucketState) -> Response {
     let prefix = request.query.get("prefix").cloned().unwrap_or_default();
-    let found = held
+    let found = state
         .objects
         .iter()
         .filter(|(key, _)| key.strip_prefix(&prefix).is_some_and(|rest| !rest.contains('/')));

@@ -1,4 +1,4 @@
-//! The program under test as hosts get it, and builds of other versions.
+//! The program under test as it is pushed to hosts, and copies that claim another version.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -6,14 +6,13 @@ use std::sync::{Arc, LazyLock};
 
 use k3sup_rs::remote::Executor;
 
-/// The program, read and hashed once for all tests.
+/// Returns the program, which is read and hashed once for all tests.
 pub fn executor() -> Arc<Executor> {
     static EXECUTOR: LazyLock<Arc<Executor>> = LazyLock::new(|| Executor::at(super::BINARY));
     Arc::clone(&EXECUTOR)
 }
 
-/// Writes the program at `own` to `to` as a build of another version: the mark that says so is
-/// rewritten.
+/// Copies the program at `own` to `to`, replacing its embedded version with `version`.
 pub fn of_version(own: &Path, version: &str, to: &Path) {
     let mark = concat!("k3sup-rs build ", env!("CARGO_PKG_VERSION"), ";");
     let other = format!("k3sup-rs build {version};");

@@ -1,5 +1,5 @@
-//! What must hold of a cluster whatever was done to it: no acknowledged write is lost, all members
-//! hold the same, and there is one cluster.
+//! Cluster invariants: no acknowledged write is lost, all members hold the same data, and there is
+//! no split brain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,38 +9,38 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
-use super::store::{PASSING_MAX, Pairs, Store, is_passing};
+use super::store::{MAX_TRANSIENT_ERRORS, Pairs, Store, is_transient};
 use super::{Lab, wait_for};
 
-/// A client that writes one key after the other, each once, and notes what was acknowledged.
-/// It stops when dropped.
+/// A background client that writes each of a sequence of keys once, and records the results. It
+/// stops when dropped.
 pub struct Writer {
     stop: Arc<AtomicBool>,
-    written: Arc<Mutex<Written>>,
+    written: Arc<Mutex<WriteLog>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What a [`Writer`] wrote.
+/// The results of a [`Writer`]'s writes.
 #[derive(Clone, Debug, Default)]
-pub struct Written {
-    /// What its keys begin with.
+pub struct WriteLog {
+    /// The prefix of all keys.
     pub prefix: String,
-    /// Acknowledged keys and the revision of each; the value of a key is the key.
+    /// The revision of each acknowledged key. Each key's value is the key itself.
     pub acknowledged: BTreeMap<String, i64>,
-    /// Keys whose write failed, with the reason: they may be there or not.
-    pub unsure: BTreeMap<String, String>,
+    /// The error of each failed write. Such a key may or may not exist.
+    pub errors: BTreeMap<String, String>,
 }
 
 impl Writer {
-    /// Writes keys `<prefix>/<number>` through these servers (by number).
+    /// Starts writing the keys `<prefix>/<number>` through the servers with these numbers.
     pub fn start(lab: &Lab, servers: &[usize], prefix: &str) -> Self {
         Self::over(Store::of(lab, servers), prefix)
     }
 
-    /// The same through a client of the caller's.
+    /// Starts writing through the given client.
     pub fn over(store: Store, prefix: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let first = Written { prefix: prefix.to_owned(), ..Written::default() };
+        let first = WriteLog { prefix: prefix.to_owned(), ..WriteLog::default() };
         let written = Arc::new(Mutex::new(first));
         let thread = std::thread::spawn({
             let (stop, written, prefix) = (stop.clone(), written.clone(), prefix.to_owned());
@@ -50,23 +50,23 @@ impl Writer {
                         return;
                     }
                     let key = format!("{prefix}/{number:08}");
-                    let begun = std::time::Instant::now();
+                    let started_at = std::time::Instant::now();
                     let result = store.put(&key, &key);
                     let mut written = written.lock();
                     match result {
                         Ok(revision) => _ = written.acknowledged.insert(key, revision),
-                        Err(error) => _ = written.unsure.insert(key, format!("{error:?}")),
+                        Err(error) => _ = written.errors.insert(key, format!("{error:?}")),
                     }
                     drop(written);
-                    super::rest(begun, 10);
+                    super::rest(started_at, 10);
                 }
             }
         });
         Self { stop, written, thread: Some(thread) }
     }
 
-    /// What was acknowledged so far.
-    pub fn written(&self) -> Written {
+    /// Returns the results so far.
+    pub fn written(&self) -> WriteLog {
         self.written.lock().clone()
     }
 
@@ -78,8 +78,8 @@ impl Writer {
         wait_for("more acknowledged writes", || (count() >= before + more).then_some(()));
     }
 
-    /// Ends it, once the write under way has its answer.
-    pub fn stop(mut self) -> Written {
+    /// Stops after the current write, and returns the results.
+    pub fn stop(mut self) -> WriteLog {
         self.end();
         self.written()
     }
@@ -95,7 +95,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The cluster may not answer: the test's own failure is told at once.
+            // The cluster may be down, so report the test's failure without waiting for the write.
             self.stop.store(true, Ordering::Relaxed);
         } else {
             self.end();
@@ -103,16 +103,16 @@ impl Drop for Writer {
     }
 }
 
-impl Written {
-    /// The writes that failed, but for a few that did so for a [passing](is_passing) reason.
+impl WriteLog {
+    /// Returns the failed writes. A few [transient](is_transient) errors are tolerated and left out.
     pub fn failed(&self) -> BTreeMap<&str, &str> {
-        let passing = self.unsure.values().filter(|said| is_passing(said)).count();
-        let counts = |said: &str| passing > PASSING_MAX || !is_passing(said);
-        let failed = self.unsure.iter().filter(|(_, said)| counts(said));
+        let passing = self.errors.values().filter(|said| is_transient(said)).count();
+        let counts = |said: &str| passing > MAX_TRANSIENT_ERRORS || !is_transient(said);
+        let failed = self.errors.iter().filter(|(_, said)| counts(said));
         failed.map(|(key, said)| (key.as_str(), said.as_str())).collect()
     }
 
-    /// Fails unless each acknowledged write is there, and nothing that was never written.
+    /// Asserts that `pairs` has every acknowledged write, and no key that was never written.
     #[track_caller]
     pub fn assert_all_in(&self, pairs: &Pairs) {
         assert!(!self.acknowledged.is_empty(), "nothing was ever acknowledged");
@@ -123,8 +123,8 @@ impl Written {
         self.assert_nothing_else_in(pairs);
     }
 
-    /// Fails unless what is there is exactly what was acknowledged up to `revision`: the state of a
-    /// snapshot taken there. What was never answered may be there if it is not later.
+    /// Asserts that `pairs` is the state at `revision`: exactly the writes acknowledged up to it,
+    /// and possibly failed writes that are no newer.
     #[track_caller]
     pub fn assert_state_of(&self, revision: i64, pairs: &Pairs) {
         for (key, made) in &self.acknowledged {
@@ -132,7 +132,7 @@ impl Written {
             assert_eq!(pairs.get(key), expected.as_ref(), "{key} of {made}, state of {revision}");
         }
         self.assert_nothing_else_in(pairs);
-        let later = self.unsure.keys().filter_map(|key| pairs.get(key));
+        let later = self.errors.keys().filter_map(|key| pairs.get(key));
         assert!(later.into_iter().all(|(_, made)| *made <= revision), "later than {revision}");
     }
 
@@ -142,27 +142,27 @@ impl Written {
         let mut others = pairs.keys().filter(|key| {
             key.starts_with(&own)
                 && !self.acknowledged.contains_key(*key)
-                && !self.unsure.contains_key(*key)
+                && !self.errors.contains_key(*key)
         });
         assert_eq!(others.next(), None, "never written");
     }
 }
 
-/// A member, and what is seen of it from outside.
-pub struct Seen {
-    /// What it is called in a test's output.
+/// The means to inspect one member.
+pub struct MemberProbe {
+    /// The name in failure messages.
     pub name: String,
-    /// A client of it alone.
+    /// A client that connects only to this member.
     pub store: Store,
-    /// Its data directory.
+    /// The data directory.
     pub data: PathBuf,
 }
 
-/// Fails unless these are the members of one cluster, all of them voters, nobody else is a member, and
-/// all hold the same at one revision. Gives the cluster's number.
+/// Asserts that these are exactly the members of one cluster, that all vote, and that all hold the
+/// same data. Returns the cluster ID.
 #[track_caller]
-pub fn assert_one(seen: &[Seen]) -> u64 {
-    let view = |one: &Seen| {
+pub fn assert_one(seen: &[MemberProbe]) -> u64 {
+    let view = |one: &MemberProbe| {
         wait_for(&format!("{} and all its members to vote", one.name), || {
             let (cluster, members) = one.store.members().ok()?;
             let voters = members.iter().all(|member| !member.is_learner);
@@ -179,11 +179,12 @@ pub fn assert_one(seen: &[Seen]) -> u64 {
     *cluster
 }
 
-/// Fails unless these members hold the same at one revision; gives the revision.
+/// Asserts that these members hold the same data at the current revision, and returns that
+/// revision.
 #[track_caller]
-fn assert_same(seen: &[Seen]) -> i64 {
+fn assert_same(seen: &[MemberProbe]) -> i64 {
     let revision = wait_for("a revision", || seen[0].store.revision().ok());
-    let hash = |one: &Seen| wait_for("a member's hash", || one.store.hash(revision).ok());
+    let hash = |one: &MemberProbe| wait_for("a member's hash", || one.store.hash(revision).ok());
     let hashes: BTreeMap<&str, u32> =
         seen.iter().map(|one| (one.name.as_str(), hash(one))).collect();
     let different: BTreeSet<u32> = hashes.values().copied().collect();
@@ -191,34 +192,35 @@ fn assert_same(seen: &[Seen]) -> i64 {
     revision
 }
 
-/// The cluster that a data directory says it belongs to.
+/// Returns the cluster ID stored in a data directory.
 fn cluster_of(data: &Path) -> Option<u64> {
     let file = data.join("server/db/etcd/identity.json");
     let identity: serde_json::Value = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
     u64::from_str_radix(identity["cluster_id"].as_str()?, 16).ok()
 }
 
-fn seen_in(lab: &Lab, servers: &[usize]) -> Vec<Seen> {
+fn seen_in(lab: &Lab, servers: &[usize]) -> Vec<MemberProbe> {
     let one = |number: &usize| {
         let name = format!("server{number}");
         let data = lab.host_dir(&name).join("var/lib/k3sup");
-        Seen { name, store: Store::of(lab, &[*number]), data }
+        MemberProbe { name, store: Store::of(lab, &[*number]), data }
     };
     servers.iter().map(one).collect()
 }
 
-/// [`assert_one`] of servers of a lab, by number.
+/// Calls [`assert_one`] for the lab's servers with these numbers.
 #[track_caller]
 pub fn assert_one_cluster(lab: &Lab, servers: &[usize]) -> u64 {
     assert_one(&seen_in(lab, servers))
 }
 
-/// The cluster that a lab host's disk says it belongs to.
+/// Returns the cluster ID stored on a lab host.
 pub fn cluster_on_disk(lab: &Lab, host: &str) -> Option<u64> {
     cluster_of(&lab.host_dir(host).join("var/lib/k3sup"))
 }
 
-/// Fails unless these servers hold the same at one revision; gives the revision.
+/// Asserts that these servers hold the same data at the current revision, and returns that
+/// revision.
 #[track_caller]
 pub fn assert_same_everywhere(lab: &Lab, servers: &[usize]) -> i64 {
     assert_same(&seen_in(lab, servers))

@@ -1,10 +1,10 @@
-//! What a failure drill leaves to look at.
+//! Helpers for tests of `verify`, the failure drill.
 
 use serde_json::Value;
 
 use super::{Lab, wait_for};
 
-/// The verdict is the last line; the run's events come before it.
+/// Returns the drill's verdict, which is the last line of its JSON output.
 pub fn verdict(printed: &str) -> Value {
     let line = |line| serde_json::from_str(line).expect("JSON");
     let mut lines: Vec<Value> = printed.lines().map(line).collect();
@@ -13,7 +13,7 @@ pub fn verdict(printed: &str) -> Value {
     last
 }
 
-/// Waits for all three servers.
+/// Waits until there are three healthy voters.
 pub fn whole(lab: &Lab) {
     wait_for("three healthy voters", || {
         let status = lab.status()?;

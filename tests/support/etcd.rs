@@ -9,12 +9,12 @@ use k3sup_rs::rpc::client::{Client, connect};
 
 use super::{prerequisites, subnet, wait_for};
 
-/// The flag of every `etcdctl` here: a machine that stands still for seconds is no failure. The variable
-/// of this name counts for few of etcd's commands.
+/// The timeout for every `etcdctl` call, long enough for an overloaded machine. It is a flag
+/// because most commands ignore the corresponding environment variable.
 pub const COMMAND_TIMEOUT: &str = "--command-timeout=120s";
 
-/// Flags of a member, etcd's or ours, that gives up a call after 25 s, not 7: after 5 and twice the time of an
-/// election. For one that is alone, with but its first election to wait for.
+/// Flags that raise a member's request timeout (5 s plus twice the election timeout) from 7 s to 25
+/// s. Meant for single members, which hold only one election.
 pub const SLOW_ELECTIONS: [&str; 2] = ["--election-timeout=10000", "--heartbeat-interval=1000"];
 
 /// Returns every `etcdctl` to test with: those in `K3SUP_TEST_ETCDCTL`, separated by colons, or else the one that
@@ -35,26 +35,26 @@ pub fn etcd_program(name: &str) -> PathBuf {
     program
 }
 
-/// A real etcd with one member, without TLS; ended when dropped.
+/// A real single-member etcd without TLS, killed when dropped.
 pub struct Etcd {
     child: Child,
     _dir: tempfile::TempDir,
-    /// Where clients reach it.
+    /// The client URL.
     pub url: String,
 }
 
 impl Etcd {
-    /// Starts one on a loopback address.
+    /// Starts etcd on an unused loopback address.
     pub fn start() -> Self {
         Self::start_in(tempfile::tempdir().expect("temporary directory"), &subnet::address())
     }
 
-    /// As [`Self::start`], with its data in `dir` and at `address`.
+    /// Starts etcd at `address`, with its data in `dir`.
     pub fn start_in(dir: tempfile::TempDir, address: &str) -> Self {
         Self::start_with(dir, address, &[])
     }
 
-    /// As [`Self::start_in`], with further flags.
+    /// Like [`Self::start_in`], with additional flags.
     pub fn start_with(dir: tempfile::TempDir, address: &str, flags: &[&str]) -> Self {
         let etcd = etcd_program("etcd");
         let (url, peer) = (format!("http://{address}:2379"), format!("http://{address}:2380"));
@@ -75,13 +75,13 @@ impl Etcd {
         let mut etcd = Self { child, _dir: dir, url };
         wait_for("etcd listens", || {
             assert!(etcd.child.try_wait().expect("etcd's state").is_none(), "etcd ended");
-            // Its port is not tried by taking it: it could not have it itself then.
+            // Probe by connecting: binding the port would keep etcd from binding it.
             TcpStream::connect(format!("{address}:2379")).ok()
         });
         etcd
     }
 
-    /// A client of it.
+    /// Returns a client of this etcd.
     pub fn client(&self) -> Client {
         connect(std::slice::from_ref(&self.url), None).expect("a client")
     }
@@ -89,28 +89,28 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// An `etcdctl` and whom it talks to.
-pub struct Ctl {
+/// An `etcdctl` program with its endpoints and credentials.
+pub struct Etcdctl {
     /// The program.
     pub program: PathBuf,
-    /// Endpoints with commas between them.
+    /// The endpoints, separated by commas.
     pub endpoints: String,
-    /// Directory with `ca.crt`, `client.crt` and `client.key`.
+    /// The directory with `ca.crt`, `client.crt` and `client.key`.
     pub bundle: Option<PathBuf>,
 }
 
-impl Ctl {
-    /// The client with an environment of its own.
+impl Etcdctl {
+    /// Returns the command, with a clean environment.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.env_clear().env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", &self.endpoints);
-        // As long as `COMMAND_TIMEOUT`: log-ins count as dialling.
+        // The same as `COMMAND_TIMEOUT`, because authentication counts as dialling.
         command.envs([("ETCDCTL_DIAL_TIMEOUT", "120s"), ("ETCDCTL_KEEPALIVE_TIMEOUT", "120s")]);
         // `watch` and `lock` run programs.
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
@@ -125,12 +125,12 @@ impl Ctl {
         command
     }
 
-    /// Runs it to its end.
+    /// Runs a command and returns its output.
     pub fn run(&self, args: &[&str]) -> Output {
         self.command(args).output().expect("etcdctl runs")
     }
 
-    /// Runs it, fails when it does, and gives all that it printed.
+    /// Runs a command that must succeed, and returns its standard output and standard error.
     #[track_caller]
     pub fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
@@ -138,7 +138,7 @@ impl Ctl {
         text(&output)
     }
 
-    /// As [`Self::ok`], of what it printed as JSON.
+    /// Like [`Self::ok`], but parses the output as JSON.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> serde_json::Value {
         let output = self.run(&[args, &["-w", "json"]].concat());
@@ -146,19 +146,19 @@ impl Ctl {
         serde_json::from_slice(&output.stdout).expect("JSON")
     }
 
-    /// As [`Self::ok`], for what is waited for: `None` when it fails.
-    pub fn tried(&self, args: &[&str]) -> Option<String> {
+    /// Like [`Self::ok`], but returns `None` if the command fails.
+    pub fn try_ok(&self, args: &[&str]) -> Option<String> {
         let output = self.run(args);
         output.status.success().then(|| text(&output))
     }
 
-    /// As [`Self::json`], for what is waited for: `None` when it fails.
-    pub fn tried_json(&self, args: &[&str]) -> Option<serde_json::Value> {
+    /// Like [`Self::json`], but returns `None` if the command fails.
+    pub fn try_json(&self, args: &[&str]) -> Option<serde_json::Value> {
         let output = self.run(&[args, &["-w", "json"]].concat());
         serde_json::from_slice(&output.stdout).ok().filter(|_| output.status.success())
     }
 
-    /// Runs it, fails unless it fails, and gives all that it printed.
+    /// Runs a command that must fail, and returns its standard output and standard error.
     #[track_caller]
     pub fn refused(&self, args: &[&str]) -> String {
         let output = self.run(args);
@@ -167,7 +167,7 @@ impl Ctl {
     }
 }
 
-/// Standard output, then standard error.
+/// Returns standard output followed by standard error.
 pub fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&*output.stdout, &*output.stderr].concat()).into_owned()
 }

@@ -1,4 +1,4 @@
-//! K3s on lab hosts, as the Python package `tests/k3s/fake_k3s` plays it.
+//! Labs that run the fake K3s, the Python package `tests/k3s/fake_k3s`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -11,26 +11,27 @@ use serde_json::Value;
 
 use super::{Lab, prerequisites, wait_for};
 
-/// What the script says that it is, unless a test wants another version.
+/// The version that the fake reports by default.
 pub const VERSION: &str = "v1.36.3+k3s1";
 
-/// A program that plays K3s.
+/// A binary of the fake K3s.
 #[derive(Clone, Copy)]
 pub struct Release<'a> {
     pub version: &'a str,
-    /// With these certificates it has an API server.
+    /// A directory of certificates. If set, the fake runs an API server.
     pub tls: Option<&'a Path>,
-    /// It starts its etcd and then ends.
+    /// Whether the fake exits after starting its etcd.
     pub broken: bool,
 }
 
 impl<'a> Release<'a> {
-    /// One that works, without an API server.
+    /// Returns a working release without an API server.
     pub fn of(version: &'a str) -> Self {
         Self { version, tls: None, broken: false }
     }
 
-    /// Writes it to `path`, which it gives as text. Other tests may be reading one that is there.
+    /// Writes the binary to `path` and returns that path. The write is atomic, because other tests
+    /// may be reading the file.
     pub fn write(self, path: &Path) -> String {
         prerequisites::file("/usr/bin/python3");
         let python = |text: &str| Value::from(text).to_string();
@@ -51,7 +52,7 @@ impl<'a> Release<'a> {
     }
 }
 
-/// The path of the program that plays K3s [`VERSION`].
+/// Returns the path of the fake K3s of version [`VERSION`].
 pub fn fake() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| {
         Release::of(VERSION).write(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("fake-k3s"))
@@ -59,10 +60,10 @@ pub fn fake() -> &'static str {
     &PATH
 }
 
-/// A lab whose hosts run the script, with more variables.
+/// Returns a lab whose hosts run the fake, with the additional inventory variables `vars`.
 pub fn lab(servers: usize, agents: usize, vars: &str) -> Lab {
     let lab = Lab::new(servers, agents);
-    lab.say(&format!("    distribution: k3s\n    k3s_binary: {}\n{vars}", fake()));
+    lab.add_vars(&format!("    distribution: k3s\n    k3s_binary: {}\n{vars}", fake()));
     lab
 }
 
@@ -74,7 +75,7 @@ pub fn lab_of_version(version: &str, servers: usize, agents: usize, vars: &str) 
     lab
 }
 
-/// A file of the script's beside the hosts' directories.
+/// Returns the path of a file that the fakes of all hosts share.
 pub fn beside(lab: &Lab, name: &str) -> PathBuf {
     lab.dir.path().join("labs").join(&lab.name).join(name)
 }
@@ -93,7 +94,7 @@ pub fn kubectl(lab: &Lab, host: &str, args: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(stdout) } else { Err(super::shown(&output)) }
 }
 
-/// All that the script keeps.
+/// Returns the state that the fakes of all hosts share.
 pub fn state(lab: &Lab) -> Value {
     let text = std::fs::read_to_string(beside(lab, "fake-k3s.json")).expect("the script's state");
     serde_json::from_str(&text).expect("JSON")
@@ -114,8 +115,9 @@ pub fn wait_for_kubelets(lab: &Lab) {
     });
 }
 
-/// Gives the three servers real certificates before they start, so that they can be asked.
-pub fn certify(lab: &Lab) {
+/// Issues certificates for three servers, so that their fakes serve HTTPS. Call it before they
+/// start.
+pub fn issue_certificates(lab: &Lab) {
     let authority = Authority::create("fake-k3s").expect("a CA");
     let leaf = Leaf {
         common_name: "k3s".to_owned(),

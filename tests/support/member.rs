@@ -1,20 +1,19 @@
-//! A stand-alone member: `k3sup-rs etcd` as a process.
+//! Stand-alone members: `k3sup-rs etcd` processes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::{subnet, wait_for};
 
-/// A member's process; killed when dropped.
+/// A member's process, killed when dropped.
 pub struct Member {
-    /// Its process.
+    /// The process.
     pub child: Child,
     log: PathBuf,
 }
 
 impl Member {
-    /// Starts `program` with `arguments`, in `directory`, and nothing in its environment but
-    /// `variables`.
+    /// Starts `program` in `directory`, with only `variables` in its environment.
     pub fn start(
         program: &Path,
         directory: &Path,
@@ -37,12 +36,12 @@ impl Member {
         Self { child, log: path }
     }
 
-    /// What it said.
+    /// Returns the member's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).expect("its log")
     }
 
-    /// Waits for etcd's ready line, as harnesses do.
+    /// Waits until the log has etcd's ready message.
     #[track_caller]
     pub fn ready(&mut self) {
         wait_for("ready to serve client requests", || {
@@ -52,13 +51,13 @@ impl Member {
         });
     }
 
-    /// Waits for its end by itself; gives what it said.
-    pub fn ended(mut self) -> String {
+    /// Waits until the process exits, and returns its log.
+    pub fn wait_for_exit(mut self) -> String {
         wait_for("its end", || self.child.try_wait().expect("its state"));
         self.log()
     }
 
-    /// Cuts its power.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         self.child.kill().expect("it is killed");
         self.child.wait().expect("its end");
@@ -67,7 +66,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
@@ -76,22 +75,22 @@ impl Drop for Member {
     }
 }
 
-/// A member alone at an address, over plain HTTP, with its data in a directory of its own.
-pub struct Alone {
+/// A single-member cluster without TLS, in a temporary directory.
+pub struct SingleMember {
     /// The process.
     pub member: Member,
-    /// Where clients reach it.
+    /// The client URL.
     pub url: String,
     _directory: tempfile::TempDir,
 }
 
-impl Alone {
-    /// Starts one and waits until it is ready.
+impl SingleMember {
+    /// Starts the member on an unused loopback address, and waits until it is ready.
     pub fn start() -> Self {
         Self::start_with(&[])
     }
 
-    /// As [`Self::start`], with further flags.
+    /// Like [`Self::start`], with additional flags.
     pub fn start_with(flags: &[&str]) -> Self {
         let address = subnet::address();
         let directory = tempfile::tempdir().expect("temporary directory");

@@ -1,4 +1,5 @@
-//! A lab of its own for each test: directories, addresses and the real binary.
+//! Helpers for the integration tests and benchmarks. [`Lab`] gives a test its own hosts,
+//! directories and addresses.
 
 #![allow(
     dead_code,
@@ -9,7 +10,7 @@
     clippy::unwrap_used,
     missing_docs,
     unreachable_pub,
-    reason = "each test binary uses a part of it; a test fails by panicking and tells by printing"
+    reason = "each test binary uses a part of it; tests fail by panicking, and print diagnostics"
 )]
 
 pub mod bucket;
@@ -39,21 +40,22 @@ use std::time::{Duration, Instant};
 use k3sup_rs::rpc::client::TlsFiles;
 use serde_json::Value as Json;
 
-/// The binary under test: the one that was named when the tests were compiled, else the one compiled with them.
+/// The binary under test: `K3SUP_TEST_PROGRAM` at compile time, or else the one that Cargo built
+/// with the tests.
 pub const BINARY: &str = match option_env!("K3SUP_TEST_PROGRAM") {
     Some(path) => path,
     None => env!("CARGO_BIN_EXE_k3sup-rs"),
 };
 
-/// A lab with its own state directories and its own loopback network; removed when dropped.
+/// A lab with its own state directories and loopback subnet, removed when dropped.
 pub struct Lab {
-    /// Holds every file of the test.
+    /// The directory for all files of the test.
     pub dir: tempfile::TempDir,
-    /// First three octets of all addresses.
+    /// The first three octets of all addresses.
     pub net: String,
-    /// Name of the cluster and of the lab.
+    /// The name of the cluster and of the lab.
     pub name: String,
-    /// The inventory.
+    /// The path of the inventory.
     pub inventory: PathBuf,
 }
 
@@ -69,8 +71,8 @@ impl Lab {
         Self { dir, net, name, inventory }
     }
 
-    /// Starts a verb and kills it after `delay`; true when it was over before that, and well. Only the verb
-    /// itself is killed: what it started on hosts is on its own, as on real ones.
+    /// Starts a command and kills it after `delay`. Returns true if it succeeded before then.
+    /// Processes that it started on hosts keep running, as they would on real hosts.
     #[track_caller]
     pub fn killed_after(&self, args: &[&str], delay: Duration) -> bool {
         let said = self.dir.path().join("killed.log");
@@ -93,8 +95,8 @@ impl Lab {
         false
     }
 
-    /// Starts a verb and kills it when it has begun so many steps; true unless it was over before that, and
-    /// well.
+    /// Starts a command and kills it once it has started `steps` steps. Returns false if it
+    /// succeeded before then.
     #[track_caller]
     pub fn killed_at_step(&self, args: &[&str], steps: usize) -> bool {
         let mut command = self.command([args, &["-v"]].concat());
@@ -104,7 +106,7 @@ impl Lab {
         let (mut seen, mut said) = (0, String::new());
         for line in out.lines() {
             let line = line.expect("a line");
-            // Its own steps, and those of the playbooks in it.
+            // Count the command's own steps and the tasks of its playbooks.
             seen += usize::from(line.starts_with("* ") || line.contains("changed"));
             said.push_str(&line);
             said.push('\n');
@@ -119,12 +121,12 @@ impl Lab {
         false
     }
 
-    /// Adds variables of all hosts to the inventory.
-    pub fn say(&self, vars: &str) {
+    /// Adds variables to the inventory's `all` group.
+    pub fn add_vars(&self, vars: &str) {
         self.replace_in_inventory("  vars:\n", &format!("  vars:\n{vars}"));
     }
 
-    /// Changes what the inventory has, which it must have.
+    /// Replaces text that the inventory must contain.
     #[track_caller]
     pub fn replace_in_inventory(&self, from: &str, to: &str) {
         let text = std::fs::read_to_string(&self.inventory).expect("the inventory");
@@ -132,13 +134,13 @@ impl Lab {
         std::fs::write(&self.inventory, text.replace(from, to)).expect("the inventory");
     }
 
-    /// The binary with this lab's directories in its environment. It runs in the lab's own directory,
-    /// where no playbook on disk takes the place of a built-in one.
+    /// Returns a command that runs the binary with this lab's state directories. It runs in the
+    /// lab's directory, so that the repository's playbooks do not override the built-in ones.
     pub fn command<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
         self.command_of(BINARY.as_ref(), args)
     }
 
-    /// The same with another build of the program.
+    /// Like [`Self::command`], with another build of the program.
     pub fn command_of<S: AsRef<OsStr>>(
         &self,
         program: &OsStr,
@@ -157,12 +159,12 @@ impl Lab {
         command
     }
 
-    /// Runs it to its end.
+    /// Runs the binary and returns its output.
     pub fn run<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Output {
         self.command(args).output().expect("the binary runs")
     }
 
-    /// Runs it, shows its output when it fails, and gives its standard output.
+    /// Runs the binary, asserts that it succeeds, and returns its standard output.
     #[track_caller]
     pub fn ok<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> String {
         let output = self.run(args);
@@ -170,88 +172,88 @@ impl Lab {
         String::from_utf8(output.stdout).expect("UTF-8")
     }
 
-    /// `VERB -i INVENTORY --yes …`.
-    pub fn args<'a>(&'a self, verb: &'a str, more: &[&'a str]) -> Vec<&'a str> {
-        [&[verb, "-i", self.inventory_path(), "--yes"], more].concat()
+    /// Returns the arguments `COMMAND -i INVENTORY --yes`, followed by `more`.
+    pub fn args<'a>(&'a self, subcommand: &'a str, more: &[&'a str]) -> Vec<&'a str> {
+        [&[subcommand, "-i", self.inventory_path(), "--yes"], more].concat()
     }
 
-    /// Runs a verb that must be refused with this code; gives what it said.
+    /// Runs a command on the inventory, asserts that it exits with `code`, and returns its output.
     #[track_caller]
-    pub fn refused(&self, verb: &str, more: &[&str], code: i32) -> String {
-        let output = self.run(self.args(verb, more));
+    pub fn refused(&self, subcommand: &str, more: &[&str], code: i32) -> String {
+        let output = self.run(self.args(subcommand, more));
         assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
         shown(&output)
     }
 
-    /// Runs a verb, and what comes with it, on this lab's inventory.
-    pub fn verb(&self, args: &[&str]) -> Output {
+    /// Runs a command on the inventory, with `--yes`.
+    pub fn operate(&self, args: &[&str]) -> Output {
         self.run([args, &["-i", self.inventory_path(), "--yes"]].concat())
     }
 
-    /// The same; it must go well. Gives its standard output.
+    /// Like [`Self::operate`], but asserts success and returns standard output.
     #[track_caller]
-    pub fn verb_ok(&self, args: &[&str]) -> String {
+    pub fn operate_ok(&self, args: &[&str]) -> String {
         self.ok([args, &["-i", self.inventory_path(), "--yes"]].concat())
     }
 
-    /// `up` with this lab's inventory and more arguments.
+    /// Runs `up` with additional arguments, asserts success and returns standard output.
     #[track_caller]
     pub fn up(&self, more: &[&str]) -> String {
         self.ok(self.args("up", more))
     }
 
-    /// The inventory's path as text.
+    /// Returns the path of the inventory as a string.
     pub fn inventory_path(&self) -> &str {
         self.inventory.to_str().expect("UTF-8 path")
     }
 
-    /// `lab VERB NAME`.
+    /// Runs a `lab` subcommand on a host.
     #[track_caller]
-    pub fn lab(&self, verb: &str, host: &str) -> String {
-        self.ok(["lab", verb, host])
+    pub fn lab(&self, subcommand: &str, host: &str) -> String {
+        self.ok(["lab", subcommand, host])
     }
 
-    /// `status --output json`; `None` when no server answers.
+    /// Returns the output of `status --output json`, or `None` if no server responds.
     pub fn status(&self) -> Option<Json> {
         let output = self.run(["status", "-i", self.inventory_path(), "--output", "json"]);
         serde_json::from_slice(&output.stdout).ok()
     }
 
-    /// The same, once a server answers.
+    /// Waits until a server responds, and returns the status.
     #[track_caller]
-    pub fn known_status(&self) -> Json {
+    pub fn wait_for_status(&self) -> Json {
         wait_for("a server to answer", || self.status())
     }
 
-    /// The status once it [is whole](is_whole).
+    /// Waits until the cluster [is healthy](is_healthy), and returns the status.
     #[track_caller]
-    pub fn whole(&self, servers: usize, nodes: usize) -> Json {
+    pub fn wait_until_healthy(&self, servers: usize, nodes: usize) -> Json {
         wait_for("healthy voters and ready nodes", || {
-            self.status().filter(|status| is_whole(status, servers, nodes))
+            self.status().filter(|status| is_healthy(status, servers, nodes))
         })
     }
 
-    /// Address of a server by its number, from 1.
+    /// Returns the address of a server. Numbers start at 1.
     pub fn server_address(&self, number: usize) -> String {
         format!("{}.{}", self.net, 10 + number)
     }
 
-    /// Where `up` puts the client bundle.
+    /// Returns the directory in which `up` stores the client bundle.
     pub fn bundle(&self) -> PathBuf {
         self.dir.path().join("config/k3sup-rs/clusters").join(&self.name)
     }
 
-    /// What a client of the cluster needs to be believed.
+    /// Returns the TLS files of a client of the cluster.
     pub fn tls(&self) -> TlsFiles {
         TlsFiles::in_bundle(&self.bundle())
     }
 
-    /// Where clients ask the servers of these numbers.
+    /// Returns the client URLs of the servers with these numbers.
     pub fn endpoints(&self, servers: &[usize]) -> Vec<String> {
         servers.iter().map(|n| format!("https://{}:2379", self.server_address(*n))).collect()
     }
 
-    /// A lab host's own directory.
+    /// Returns the root directory of a lab host.
     pub fn host_dir(&self, host: &str) -> PathBuf {
         self.dir.path().join("labs").join(&self.name).join(host)
     }
@@ -268,7 +270,7 @@ impl Drop for Lab {
 }
 
 impl Lab {
-    /// The last lines of every service's log, for a failed test's output.
+    /// Prints the last lines of every service's log.
     fn show_logs(&self) {
         for log in find_logs(&self.dir.path().join("labs")) {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
@@ -308,9 +310,9 @@ fn inventory_text(name: &str, net: &str, servers: usize, agents: usize) -> Strin
     )
 }
 
-/// Whether a status tells of `servers` healthy voters, one of whom leads, and of `nodes` ready nodes; and
-/// of nobody else.
-pub fn is_whole(status: &Json, servers: usize, nodes: usize) -> bool {
+/// Returns whether a status has exactly `servers` members, all healthy voters and one the leader,
+/// and exactly `nodes` nodes, all ready.
+pub fn is_healthy(status: &Json, servers: usize, nodes: usize) -> bool {
     let list = |what: &str| status[what].as_array().cloned().unwrap_or_default();
     let (members, seen) = (list("members"), list("nodes"));
     members.len() == servers
@@ -320,7 +322,7 @@ pub fn is_whole(status: &Json, servers: usize, nodes: usize) -> bool {
         && seen.iter().all(|node| node["ready"] == true)
 }
 
-/// The host of the member that leads, by a status that is whole.
+/// Returns the host of the leader in the status of a healthy cluster.
 #[track_caller]
 pub fn leader(status: &Json) -> String {
     let members = status["members"].as_array().expect("members");
@@ -329,7 +331,7 @@ pub fn leader(status: &Json) -> String {
     name.rsplit_once('-').map_or(name, |(host, _)| host).to_owned()
 }
 
-/// A finished command's output for an assertion's message.
+/// Formats a command's exit status and output for an assertion message.
 pub fn shown(output: &Output) -> String {
     format!(
         "{}\n--- stdout\n{}\n--- stderr\n{}",
@@ -339,8 +341,8 @@ pub fn shown(output: &Output) -> String {
     )
 }
 
-/// Waits until `condition` gives something, and fails with `what` when it takes absurdly long. The
-/// limit only ends a hopeless wait; nothing is measured.
+/// Polls `condition` until it returns a value. The generous timeout only ends a hung test; `what`
+/// names the awaited state in that failure.
 #[track_caller]
 pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
@@ -348,14 +350,14 @@ pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(started.elapsed() < Duration::from_secs(300), "waited in vain: {what}");
+        assert!(started.elapsed() < Duration::from_secs(300), "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Lets a client in the background rest after a call that was `begun` then. The slower the machine, the
-/// longer: else such clients take the processors from what is tested.
-pub fn rest(begun: Instant, least_ms: u64) {
+/// Pauses a background client after a call that started at `started_at`. Slower calls get longer
+/// pauses, so that such clients do not starve the cluster of CPU.
+pub fn rest(started_at: Instant, least_ms: u64) {
     let least = Duration::from_millis(least_ms);
-    std::thread::sleep((begun.elapsed() * 4).clamp(least, least * 20));
+    std::thread::sleep((started_at.elapsed() * 4).clamp(least, least * 20));
 }

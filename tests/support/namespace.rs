@@ -1,21 +1,21 @@
-//! A network of its own, whose loopback addresses and ports nobody else has, with own names of hosts.
+//! Private network and mount namespaces, for tests that need fixed ports, host names or mounts.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Namespaces for network and mounts; gone when dropped.
+/// A network and a mount namespace, removed when dropped.
 pub struct Namespace {
     holder: Child,
     _hosts: tempfile::NamedTempFile,
 }
 
 impl Namespace {
-    /// Makes one in which `/etc/hosts` is `hosts`. Needs root.
+    /// Creates namespaces in which `/etc/hosts` contains `hosts`. Needs root.
     pub fn new(hosts: &str) -> Self {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), hosts).expect("a hosts file");
-        // It ends with the test, however that ends: its input is closed then.
+        // `cat` exits when its input is closed, so it cannot outlive the test.
         let script = "mount --bind \"$0\" /etc/hosts && ip link set lo up && echo up && exec cat";
         let mut holder = Command::new("unshare")
             .args(["--net", "--mount", "sh", "-c", script])
@@ -32,7 +32,7 @@ impl Namespace {
         namespace
     }
 
-    /// The words that start a program in it, in `directory`.
+    /// Returns the command prefix that runs a program in the namespaces, in `directory`.
     pub fn prefix(&self, directory: &Path) -> Vec<String> {
         let of = |kind: &str| format!("/proc/{}/ns/{kind}", self.holder.id());
         vec![
@@ -44,7 +44,7 @@ impl Namespace {
         ]
     }
 
-    /// A program in it.
+    /// Returns a command that runs `program` in the namespaces.
     pub fn command(&self, directory: &Path, program: &Path) -> Command {
         let words = self.prefix(directory);
         let mut command = Command::new(&words[0]);
@@ -55,7 +55,7 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

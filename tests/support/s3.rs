@@ -1,4 +1,4 @@
-//! A real S3 server (moto) on a loopback address, for as long as the value lives.
+//! Real S3 servers, moto and MinIO, on loopback addresses.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -7,26 +7,26 @@ use std::process::{Child, Command, Stdio};
 
 use super::{prerequisites, subnet, wait_for};
 
-/// Port it listens on.
+/// The port of both servers.
 const PORT: u16 = 9000;
 
-/// A running S3 server with one bucket.
+/// A running moto server with one bucket, killed when dropped.
 pub struct S3 {
     child: Child,
-    /// Its address.
+    /// The IP address.
     pub address: String,
     /// The bucket.
     pub bucket: &'static str,
 }
 
 impl S3 {
-    /// Starts one on a loopback address. `K3SUP_TEST_S3` may name the program.
+    /// Starts moto on an unused loopback address. `K3SUP_TEST_S3` overrides the program.
     pub fn start() -> Self {
         Self::start_with(&[])
     }
 
-    /// The same, where nobody's keys are right once the bucket is made.
-    pub fn start_guarded() -> Self {
+    /// Starts a server that rejects all credentials once its bucket exists.
+    pub fn start_rejecting_keys() -> Self {
         Self::start_with(&[("INITIAL_NO_AUTH_ACTION_COUNT", "1")])
     }
 
@@ -49,26 +49,27 @@ impl S3 {
         s3
     }
 
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     pub fn endpoint(&self) -> String {
         format!("{}:{PORT}", self.address)
     }
 
-    /// Names of all objects.
+    /// Returns the names of all objects.
     pub fn objects(&self) -> Vec<String> {
         let (_, text) = self.ask("GET", "/backups").expect("a list");
         let keys = text.split("<Key>").skip(1).filter_map(|part| part.split_once("</Key>"));
         keys.map(|(key, _)| key.to_owned()).collect()
     }
 
-    /// Ends it: nothing listens there any more.
+    /// Kills the server.
     pub fn stop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// One request without a body; moto takes it unsigned.
+    /// Sends a request without a body, and returns the status and the response. moto needs no
+    /// signature.
     pub fn ask(&self, method: &str, path: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(self.endpoint()).ok()?;
         let host = self.endpoint();
@@ -90,19 +91,19 @@ impl Drop for S3 {
     }
 }
 
-/// A real MinIO at home: with a certificate that signed itself, and a bucket whose objects are locked.
+/// A running MinIO with a self-signed certificate and a bucket with Object Lock.
 pub struct Minio {
     child: Child,
-    /// `host:port`.
+    /// The address, as `host:port`.
     pub endpoint: String,
-    /// Its certificate.
+    /// The path of the certificate.
     pub certificate: PathBuf,
 }
 
-/// Who may do all at [`Minio`].
+/// The root user and password of [`Minio`].
 pub const MINIO_KEYS: (&str, &str) = ("operator", "hunter2hunter2");
 
-/// Makes a bucket whose objects nobody removes for a day.
+/// A Python script that creates a bucket whose objects are locked for a day.
 const LOCKED_BUCKET: &str = r"
 import sys, boto3
 endpoint, certificate, key, secret = sys.argv[1:]
@@ -114,14 +115,15 @@ s3.put_object_lock_configuration(Bucket='backups', ObjectLockConfiguration={
 ";
 
 impl Minio {
-    /// Starts one on a loopback address with its files in `home`. `K3SUP_TEST_MINIO` may name the program.
+    /// Starts MinIO on an unused loopback address, with its files in `home`. `K3SUP_TEST_MINIO`
+    /// overrides the program.
     pub fn start(home: &std::path::Path) -> Self {
         let program = prerequisites::tool("K3SUP_TEST_MINIO", "s3/minio/bin/minio");
         let address = subnet::address();
         let certs = home.join("certs");
         std::fs::create_dir(&certs).expect("a directory");
         let certificate = certs.join("public.crt");
-        // As people do it: openssl says in it that it is a CA.
+        // Create the certificate as users do: openssl marks it as a CA.
         let made = Command::new(prerequisites::program("openssl"))
             .args([
                 "req",
@@ -172,7 +174,7 @@ impl Minio {
 
 impl Drop for Minio {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

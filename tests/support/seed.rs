@@ -1,12 +1,12 @@
-//! Random moments that can be had again: the seed is printed, and taken from `K3SUP_TEST_SEED`.
+//! Reproducible randomness: the seed is printed, and can be set with `K3SUP_TEST_SEED`.
 
 use std::time::Duration;
 
-/// A small generator (splitmix64): moments need no better one.
+/// A `SplitMix64` generator, which is good enough to choose when to inject faults.
 pub struct Random(u64);
 
 impl Random {
-    /// Seeded by the environment, or else by the clock; says with what.
+    /// Seeds a generator from the environment or else from the clock, and prints the seed.
     pub fn new() -> Self {
         let given = std::env::var("K3SUP_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
         let clock = || {
@@ -18,12 +18,12 @@ impl Random {
         Self(seed)
     }
 
-    /// Seeded by what another gave.
+    /// Creates a generator with the given seed.
     pub fn of(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Any number.
+    /// Returns the next number.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -32,21 +32,21 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `limit`.
+    /// Returns a number below `limit`.
     pub fn below(&mut self, limit: u64) -> u64 {
         self.next() % limit.max(1)
     }
 
-    /// A time below `limit`, in steps of a microsecond.
+    /// Returns a duration below `limit`, in whole microseconds.
     pub fn upto(&mut self, limit: Duration) -> Duration {
         let micros = u64::try_from(limit.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(self.below(micros))
     }
 }
 
-/// How often a test kills the control machine: `K3SUP_TEST_KILLS`, or few. The moments are others each time, so all are reached over
-/// the runs.
-pub fn most_kills() -> usize {
+/// Returns how often a test kills a command: `K3SUP_TEST_KILLS`, or 6. Each run picks other
+/// moments, so coverage grows over many runs.
+pub fn max_kills() -> usize {
     let given = std::env::var("K3SUP_TEST_KILLS").ok().and_then(|kills| kills.parse().ok());
     given.unwrap_or(6)
 }

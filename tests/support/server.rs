@@ -1,4 +1,4 @@
-//! A server that a test starts itself, outside of a lab.
+//! A built-in server that a test runs directly, without a lab.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::store::Store;
 use super::wait_for;
 
-/// A server on a directory; killed when dropped.
+/// A server process, killed when dropped.
 pub struct Server {
     child: Child,
     data: PathBuf,
@@ -18,14 +18,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts `command`, which makes a server at `address` with this data directory.
+    /// Starts `command`, which must run a server at `address` with the data directory `data`.
     pub fn start(mut command: Command, data: &Path, address: &str) -> Self {
         let log = File::create(data.with_extension("log")).expect("a log file");
         let child = command.stderr(log).spawn().expect("it starts");
         Self { child, data: data.to_owned(), url: format!("https://{address}:2379") }
     }
 
-    /// What an administrator's client needs.
+    /// Returns the TLS files of an administrator's client.
     pub fn files(&self) -> TlsFiles {
         let tls = self.data.join("server/tls/etcd");
         TlsFiles {
@@ -35,7 +35,7 @@ impl Server {
         }
     }
 
-    /// Its store, once it answers.
+    /// Waits until the server responds, and returns a client.
     #[track_caller]
     pub fn ready(&self) -> Store {
         wait_for("the server to answer", || {
@@ -46,7 +46,7 @@ impl Server {
         })
     }
 
-    /// Asks it to stop, and waits.
+    /// Sends SIGTERM and waits until the process exits.
     pub fn stop(&mut self) {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it is told");
         self.child.wait().expect("its end");
@@ -59,7 +59,7 @@ impl Drop for Server {
             let log = std::fs::read_to_string(self.data.with_extension("log"));
             eprintln!("{}", log.unwrap_or_default());
         }
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

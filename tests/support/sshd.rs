@@ -1,4 +1,4 @@
-//! A real `sshd` on loopback with keys of its own, ended with the test.
+//! A real `sshd` on a loopback address, with temporary keys.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
@@ -20,13 +20,13 @@ pub fn key(algorithm: Algorithm) -> PrivateKey {
     PrivateKey::random(&mut rand::rng(), algorithm).unwrap()
 }
 
-/// The public half as a line of `known_hosts` has it.
+/// Returns the public key in the format of `known_hosts`.
 pub fn public(key: &PrivateKey) -> String {
     let text = key.public_key().to_openssh().unwrap();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-/// Writes both halves.
+/// Writes the private key to `path`, and the public key next to it.
 pub fn save(key: &PrivateKey, path: &Path) {
     std::fs::write(path, key.to_openssh(LineEnding::LF).unwrap().as_bytes()).unwrap();
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
@@ -35,7 +35,7 @@ pub fn save(key: &PrivateKey, path: &Path) {
     std::fs::write(half, public(key)).unwrap();
 }
 
-/// A server that lets `client_key` in.
+/// A running `sshd` that accepts the key `client_key` in its directory. It is killed when dropped.
 pub struct Sshd {
     pub dir: tempfile::TempDir,
     process: Child,
@@ -43,14 +43,15 @@ pub struct Sshd {
 }
 
 impl Sshd {
-    /// Listens on 127.0.0.1; `more` is added to its configuration, with `DIR` for its directory.
+    /// Starts a server on 127.0.0.1. `more` is appended to its configuration, with `DIR` replaced
+    /// by its directory.
     pub fn start(more: &str) -> Self {
         let client = key(Algorithm::Ed25519);
         Self::with(more, "127.0.0.1", &client, |_| {})
     }
 
-    /// Listens on `address` and lets `client` in; `prepare` is given its directory with the host
-    /// key in it.
+    /// Starts a server on `address` that accepts `client`. `prepare` is called first, with the
+    /// directory that holds the host key.
     pub fn with(
         more: &str,
         address: &str,
@@ -59,9 +60,9 @@ impl Sshd {
     ) -> Self {
         let program = super::prerequisites::program("sshd");
         let dir = tempfile::tempdir().unwrap();
-        // sshd asks that nobody else may write on the way to its files.
+        // sshd requires that other users cannot write to the directories above its files.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        // Its own place for privilege separation, which root needs.
+        // As root, sshd needs its privilege separation directory.
         if program.starts_with("/usr") && rustix::process::geteuid().is_root() {
             std::fs::create_dir_all("/run/sshd").unwrap();
         }
@@ -108,12 +109,12 @@ impl Sshd {
         std::fs::read_to_string(self.path("log")).unwrap()
     }
 
-    /// The public half of its host key.
+    /// Returns the public host key.
     pub fn host_key(&self) -> String {
         std::fs::read_to_string(self.path("host_key.pub")).unwrap()
     }
 
-    /// The present user, with the key that is let in.
+    /// Returns a target that logs in as the current user with the accepted key.
     pub fn target(&self) -> SshTarget {
         SshTarget {
             port: self.port,
@@ -124,7 +125,7 @@ impl Sshd {
     }
 }
 
-/// Who runs the test.
+/// Returns the name of the current user.
 pub fn user() -> String {
     let output = Command::new("id").arg("-un").output().unwrap();
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -158,7 +159,8 @@ pub async fn reach(
     connect(&target, options, &|_| {}).await
 }
 
-/// `k3sup-rs status` on a host `web` that only `~/.ssh/config` knows; gives what it says.
+/// Runs `k3sup-rs status` against a host `web` that only `~/.ssh/config` defines, and returns
+/// standard error.
 pub fn status(home: &Path, config: &str, variables: &str, more: &[&str], input: &str) -> String {
     std::fs::create_dir_all(home.join(".ssh")).unwrap();
     let file = home.join(".ssh/config");
@@ -174,7 +176,7 @@ pub fn status(home: &Path, config: &str, variables: &str, more: &[&str], input: 
     }
     command.env("HOME", home).env("NO_COLOR", "1").stdin(Stdio::piped());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // It may end without reading all of it.
+    // The process may exit without reading all of its input.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(4), "no node runs there");

@@ -1,4 +1,4 @@
-//! The lab's store from a test's point of view: put, get, members.
+//! A blocking client of the etcd API.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,63 +13,62 @@ use tonic::Status;
 
 use super::{Lab, wait_for};
 
-/// How long one call may take: well beyond the seven seconds after which a member gives up by
-/// itself, so that it is the member's answer that a test sees.
+/// The timeout of a call. It is well above the member's own timeout of 7 s, so that tests see the
+/// member's response.
 const CALL_LIMIT: Duration = Duration::from_secs(120);
 
 /// Keys with their values and `mod_revision`s.
 pub type Pairs = BTreeMap<String, (String, i64)>;
 
-/// How many calls of a client may fail for a [passing](is_passing) reason where none should fail.
-pub const PASSING_MAX: usize = 3;
+/// The number of [transient](is_transient) errors that are tolerated where no call should fail.
+pub const MAX_TRANSIENT_ERRORS: usize = 3;
 
-/// Whether what a failed call says is only that there was an election, or that the machine stood still;
-/// nothing that the member can be blamed for.
-pub fn is_passing(said: &str) -> bool {
-    // The last is of a handshake that took longer than a client waits for one endpoint.
-    const PASSING: [&str; 4] = [
+/// Returns whether an error message indicates only an election or an overloaded machine.
+pub fn is_transient(said: &str) -> bool {
+    // The last one is a TLS handshake that exceeded the client's timeout for one endpoint.
+    const TRANSIENT: [&str; 4] = [
         "etcdserver: request timed out",
         "etcdserver: leader changed",
         "etcdserver: no leader",
         "deadline has elapsed",
     ];
-    PASSING.iter().any(|words| said.contains(words))
+    TRANSIENT.iter().any(|words| said.contains(words))
 }
 
-/// Calls until it goes well; a refusal that is not [passing](is_passing) is a failure at once.
+/// Retries `call` until it succeeds. Panics on an error that is not [transient](is_transient).
 #[track_caller]
-pub fn insist<T>(what: &str, call: impl Fn() -> Result<T, Status>) -> T {
+pub fn retry_transient<T>(what: &str, call: impl Fn() -> Result<T, Status>) -> T {
     wait_for(what, || {
         let answer = call();
-        let refused = answer.as_ref().err().filter(|refused| !is_passing(refused.message()));
+        let refused = answer.as_ref().err().filter(|refused| !is_transient(refused.message()));
         assert!(refused.is_none(), "{what}: {refused:?}");
         answer.ok()
     })
 }
 
-/// A client over given endpoints; each call blocks.
+/// A blocking client of a set of endpoints.
 pub struct Store {
     runtime: tokio::runtime::Runtime,
     client: Client,
 }
 
 impl Store {
-    /// A client of these servers (by number) with the bundle that `up` left.
+    /// Connects to the servers with these numbers, using the lab's client bundle.
     pub fn of(lab: &Lab, servers: &[usize]) -> Self {
         Self::at(lab, &lab.endpoints(servers))
     }
 
-    /// A client of these endpoints.
+    /// Connects to these endpoints, using the lab's client bundle.
     pub fn at(lab: &Lab, endpoints: &[String]) -> Self {
         Self::with(endpoints, &lab.tls())
     }
 
-    /// A client of these endpoints with other credentials.
+    /// Connects to these endpoints with the given credentials.
     pub fn with(endpoints: &[String], tls: &TlsFiles) -> Self {
         Self::connected(endpoints, Some(tls))
     }
 
-    /// A client of these endpoints over plain HTTP.
+    /// Connects to these endpoints without TLS.
     pub fn plain(endpoints: &[String]) -> Self {
         Self::connected(endpoints, None)
     }
@@ -92,7 +91,7 @@ impl Store {
         })
     }
 
-    /// Puts; gives the store's revision, which is the key's `mod_revision` too.
+    /// Writes a key and returns the new revision.
     pub fn put(&self, key: &str, value: &str) -> Result<i64, Status> {
         let request = PutRequest {
             key: key.to_owned().into(),
@@ -104,7 +103,7 @@ impl Store {
         Ok(response.header.map_or(0, |header| header.revision))
     }
 
-    /// Deletes; gives how many keys that were.
+    /// Deletes a key and returns the number of deleted keys.
     pub fn delete(&self, key: &str) -> Result<i64, Status> {
         let request =
             DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
@@ -112,7 +111,7 @@ impl Store {
         Ok(self.call(async move { kv.delete_range(request).await })?.into_inner().deleted)
     }
 
-    /// Gets; `serializable` is a local read.
+    /// Reads a key. A `serializable` read is served from the member's local state.
     pub fn get(&self, key: &str, serializable: bool) -> Result<Option<String>, Status> {
         let request =
             RangeRequest { key: key.to_owned().into(), serializable, ..RangeRequest::default() };
@@ -122,7 +121,7 @@ impl Store {
         Ok(response.kvs.first().map(|kv| text(&kv.value)))
     }
 
-    /// The store's revision, by a linearizable read.
+    /// Returns the current revision, using a linearizable read.
     pub fn revision(&self) -> Result<i64, Status> {
         let request = RangeRequest { key: "revision".into(), ..RangeRequest::default() };
         let mut kv = self.client.kv.clone();
@@ -130,8 +129,7 @@ impl Store {
         Ok(response.header.map_or(0, |header| header.revision))
     }
 
-    /// All keys by a linearizable read, each with its value and `mod_revision`; and the store's
-    /// revision.
+    /// Returns the current revision and all keys, using a linearizable read.
     pub fn all(&self) -> Result<(i64, Pairs), Status> {
         let request = RangeRequest {
             key: b"\0".as_slice().into(),
@@ -146,7 +144,7 @@ impl Store {
         Ok((response.header.map_or(0, |header| header.revision), pairs.collect()))
     }
 
-    /// The hash of the member's own store at `revision`, once it has caught up.
+    /// Returns the hash of the member's store at `revision`, once the member has caught up.
     pub fn hash(&self, revision: i64) -> Result<u32, Status> {
         self.revision()?;
         let mut maintenance = self.client.maintenance.clone();
@@ -154,7 +152,7 @@ impl Store {
         Ok(self.call(async move { maintenance.hash_kv(request).await })?.into_inner().hash)
     }
 
-    /// Takes back all alarms NOSPACE.
+    /// Clears all NOSPACE alarms.
     pub fn disarm(&self) -> Result<(), Status> {
         let mut maintenance = self.client.maintenance.clone();
         self.call(async move {
@@ -171,7 +169,7 @@ impl Store {
         })
     }
 
-    /// What `etcdctl snapshot save` gets.
+    /// Returns a snapshot, as `etcdctl snapshot save` would store it.
     pub fn snapshot(&self) -> Result<Vec<u8>, Status> {
         let mut maintenance = self.client.maintenance.clone();
         self.call(async move {
@@ -185,7 +183,7 @@ impl Store {
         })
     }
 
-    /// Adds a voter that is reached at a peer URL; gives its number.
+    /// Adds a voter with this peer URL, and returns its ID.
     pub fn member_add(&self, peer_url: &str) -> Result<u64, Status> {
         let mut cluster = self.client.cluster.clone();
         let request = MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: false };
@@ -200,7 +198,7 @@ impl Store {
         self.call(async move { cluster.member_remove(request).await }).map(drop)
     }
 
-    /// The cluster's number and its members, as the member at the endpoint knows them by itself.
+    /// Returns the cluster ID and the members, from the local state of the member that responds.
     pub fn members(&self) -> Result<(u64, Vec<Member>), Status> {
         let mut cluster = self.client.cluster.clone();
         let request = MemberListRequest { linearizable: false };

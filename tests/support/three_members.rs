@@ -1,52 +1,53 @@
-//! Stand-alone members of one cluster, on loopback addresses.
+//! A cluster of stand-alone members on loopback addresses.
 
 use super::member::Member;
 use super::store::Store;
 use super::{BINARY, subnet};
 
-/// Members on `<net>.1` and so on, without TLS, each in a directory of its own.
-pub struct Trio {
-    /// Where they keep their data: `m1` and so on.
+/// The addresses and directories of a cluster without TLS, usually of three members. Member `n`
+/// listens on `<net>.n`.
+pub struct ThreeMembers {
+    /// The parent of the data directories `m1`, `m2` and so on.
     pub directory: tempfile::TempDir,
-    /// The first three octets of their addresses.
+    /// The first three octets of all addresses.
     pub net: String,
     prefix: Vec<String>,
 }
 
-impl Trio {
-    /// None is started yet.
+impl ThreeMembers {
+    /// Allocates a subnet and a directory. No member is started.
     pub fn new() -> Self {
         Self::under(subnet::allocate(), Vec::new())
     }
 
-    /// The same, where a program and its arguments start each member.
+    /// Like [`Self::new`], on the subnet `net` and with a command prefix for each member.
     pub fn under(net: String, prefix: Vec<String>) -> Self {
         Self { directory: tempfile::tempdir().expect("temporary directory"), net, prefix }
     }
 
-    /// Where a member listens.
+    /// Returns the URL of a member's port.
     pub fn url(&self, member: usize, port: u16) -> String {
         format!("http://{}", self.endpoint(member, port))
     }
 
-    /// The same as `host:port`.
+    /// Returns the address of a member's port, as `host:port`.
     pub fn endpoint(&self, member: usize, port: u16) -> String {
         format!("{}.{member}:{port}", self.net)
     }
 
-    /// These members with their peer URLs, as `--initial-cluster` takes them.
+    /// Returns the value of `--initial-cluster` for these members.
     pub fn initial(&self, members: &[usize]) -> String {
         let parts: Vec<String> =
             members.iter().map(|member| format!("m{member}={}", self.url(*member, 2380))).collect();
         parts.join(",")
     }
 
-    /// Starts one, with these for the first members, and more flags.
+    /// Starts a member of a cluster whose initial members are `initial`, with additional flags.
     pub fn start(&self, member: usize, initial: &[usize], more: &[&str]) -> Member {
         self.start_under(&self.prefix, member, initial, more)
     }
 
-    /// The same, where another program and its arguments start it.
+    /// Like [`Self::start`], with a command prefix.
     pub fn start_under(
         &self,
         prefix: &[String],
@@ -68,20 +69,20 @@ impl Trio {
         arguments.extend(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         let initial = self.initial(initial);
         arguments.extend(["--initial-cluster", &initial]);
-        // What comes last wins.
+        // Later flags override earlier ones.
         arguments.extend(more);
         Member::start(program.as_ref(), self.directory.path(), &arguments, &[])
     }
 
-    /// Starts the first members of a cluster, and waits until they are ready.
-    pub fn begin(&self, members: &[usize], more: &[&str]) -> Vec<Member> {
+    /// Starts a new cluster of these members, and waits until all are ready.
+    pub fn start_cluster(&self, members: &[usize], more: &[&str]) -> Vec<Member> {
         let mut started: Vec<Member> =
             members.iter().map(|member| self.start(*member, members, more)).collect();
         started.iter_mut().for_each(Member::ready);
         started
     }
 
-    /// A client of these members.
+    /// Returns a client of these members.
     pub fn store(&self, members: &[usize]) -> Store {
         let urls: Vec<String> = members.iter().map(|member| self.url(*member, 2379)).collect();
         Store::plain(&urls)

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use crate::support::member::Member;
 use crate::support::namespace::Namespace;
 use crate::support::prerequisites;
-use crate::support::three_members::Trio;
+use crate::support::three_members::ThreeMembers;
 use crate::support::{shown, wait_for};
 
 /// What the names are in the network: `node4` is one that a test adds.
@@ -16,7 +16,7 @@ const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.4 node4\n";
 /// Members in a network of their own.
 struct Cluster {
     shipped: PathBuf,
-    trio: Trio,
+    trio: ThreeMembers,
     namespace: Namespace,
     _members: Vec<Member>,
 }
@@ -25,9 +25,9 @@ impl Cluster {
     fn begin(members: &[usize]) -> Self {
         let shipped = prerequisites::tool("K3SUP_TEST_ETCD_CLIENT", "etcd-client");
         let namespace = Namespace::new(HOSTS);
-        let trio = Trio::under("127.0.0".to_owned(), namespace.prefix(Path::new("/")));
+        let trio = ThreeMembers::under("127.0.0".to_owned(), namespace.prefix(Path::new("/")));
         // What the tests say they expect.
-        let members = trio.begin(members, &["--auth-token-ttl=2"]);
+        let members = trio.start_cluster(members, &["--auth-token-ttl=2"]);
         Self { shipped, trio, namespace, _members: members }
     }
 

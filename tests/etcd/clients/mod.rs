@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::prerequisites;
 use crate::support::shown;
-use crate::support::three_members::Trio;
+use crate::support::three_members::ThreeMembers;
 
 /// A script of `tests/etcd/clients`.
 fn script(name: &str) -> PathBuf {
@@ -27,8 +27,8 @@ fn python(clients: &Path, environment: &str, name: &str) -> Command {
 fn against_one_and_three(command: impl Fn(&Path) -> Command, last: &[&str]) {
     let clients = prerequisites::tool("K3SUP_TEST_CLIENTS", "clients");
     for members in [&[1][..], &[1, 2, 3]] {
-        let trio = Trio::new();
-        let _members = trio.begin(members, &[]);
+        let trio = ThreeMembers::new();
+        let _members = trio.start_cluster(members, &[]);
         let endpoints: Vec<String> =
             members.iter().map(|member| trio.endpoint(*member, 2379)).collect();
         let output = command(&clients)

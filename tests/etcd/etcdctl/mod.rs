@@ -10,8 +10,8 @@ use std::process::Stdio;
 use k3sup_rs::cluster::snapshots::SnapshotFormat;
 use serde_json::Value;
 
-use crate::support::etcd::{Ctl, Etcd, clients, etcd_program, text};
-use crate::support::member::Alone;
+use crate::support::etcd::{Etcd, Etcdctl, clients, etcd_program, text};
+use crate::support::member::SingleMember;
 use crate::support::{Lab, wait_for};
 
 const SCRIPT: &str = include_str!("transcript.txt");
@@ -27,9 +27,9 @@ fn own(directory: &tempfile::TempDir) -> PathBuf {
 }
 
 /// A client of one server of the lab.
-fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Ctl {
+fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Etcdctl {
     let endpoints = lab.endpoints(servers).join(",");
-    Ctl { program: program.to_owned(), endpoints, bundle: Some(lab.bundle()) }
+    Etcdctl { program: program.to_owned(), endpoints, bundle: Some(lab.bundle()) }
 }
 
 #[test]
@@ -40,10 +40,10 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
     lab.up(&[]);
     for program in clients {
         let ours = client(&lab, &program, &[1]);
-        let real = Ctl { program: program.clone(), endpoints: etcd.url.clone(), bundle: None };
+        let real = Etcdctl { program: program.clone(), endpoints: etcd.url.clone(), bundle: None };
         for one in [&real, &ours] {
             // Those of the client before.
-            let none = || one.tried(&["lease", "list"])?.starts_with("found 0 ").then_some(());
+            let none = || one.try_ok(&["lease", "list"])?.starts_with("found 0 ").then_some(());
             wait_for("no leases are left", none);
         }
         let real = transcript::play(&real, SCRIPT);
@@ -64,10 +64,14 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
 #[test]
 fn the_client_of_our_own_prints_what_etcds_prints() {
     let program = etcd_program("etcdctl");
-    let etcds = Alone::start();
-    let ours = Alone::start();
+    let etcds = SingleMember::start();
+    let ours = SingleMember::start();
     let directory = tempfile::tempdir().unwrap();
-    let of = |program, alone: &Alone| Ctl { program, endpoints: alone.url.clone(), bundle: None };
+    let of = |program, alone: &SingleMember| Etcdctl {
+        program,
+        endpoints: alone.url.clone(),
+        bundle: None,
+    };
     let wanted = transcript::play(&of(program, &etcds), OWN);
     let got = transcript::play(&of(own(&directory), &ours), OWN);
     assert!(wanted.len() > 50 && wanted.len() == got.len());
@@ -85,9 +89,9 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
 #[test]
 fn the_client_of_our_own_prints_the_messages_of_the_api() {
     let program = etcd_program("etcdctl");
-    let alone = Alone::start();
+    let alone = SingleMember::start();
     let directory = tempfile::tempdir().unwrap();
-    let of = |program| Ctl { program, endpoints: alone.url.clone(), bundle: None };
+    let of = |program| Etcdctl { program, endpoints: alone.url.clone(), bundle: None };
     let ours = of(own(&directory));
     let etcds = of(program);
     for line in ["put a b", "role add r", "role grant-permission r readwrite a b", "user add u:x"] {
@@ -155,9 +159,9 @@ fn it_runs_the_cluster() {
 #[test]
 fn it_mirrors_and_fills_a_member() {
     let clients = clients();
-    let (source, copy) = (Alone::start(), Alone::start());
+    let (source, copy) = (SingleMember::start(), SingleMember::start());
     for program in clients {
-        let of = |alone: &Alone| Ctl {
+        let of = |alone: &SingleMember| Etcdctl {
             program: program.clone(),
             endpoints: alone.url.clone(),
             bundle: None,
@@ -168,8 +172,8 @@ fn it_mirrors_and_fills_a_member() {
 }
 
 /// `make-mirror` copies what is there, follows what is changed, and ends with whoever started it.
-fn a_prefix_is_mirrored(source: &Ctl, copy: &Ctl) {
-    let copied = || copy.tried(&["get", "copy/", "--prefix"]);
+fn a_prefix_is_mirrored(source: &Etcdctl, copy: &Etcdctl) {
+    let copied = || copy.try_ok(&["get", "copy/", "--prefix"]);
     source.ok(&["put", "m/before", "1"]);
     source.ok(&["put", "other", "not copied"]);
     let mut mirror = source
@@ -191,13 +195,13 @@ fn a_prefix_is_mirrored(source: &Ctl, copy: &Ctl) {
 }
 
 /// etcd's own opinion of 10,000 keys: it reads from `/metrics` what they take, and clears up.
-fn many_keys_come_and_go(one: &Ctl) {
+fn many_keys_come_and_go(one: &Etcdctl) {
     let told = one.ok(&["check", "datascale", "--load=s"]);
     assert!(told.contains("PASS: Approximate system memory used"), "{told}");
     assert_eq!(one.ok(&["get", "--prefix", "--keys-only", "/etcdctl-check-datascale/"]), "");
 }
 
-fn members_are_listed(lab: &Lab, all: &Ctl) {
+fn members_are_listed(lab: &Lab, all: &Etcdctl) {
     let json = all.json(&["member", "list"]);
     let members = json["members"].as_array().unwrap();
     assert_eq!(members.len(), 3, "{json}");
@@ -228,8 +232,8 @@ fn leader_of(status: &Value) -> Option<(u64, u64)> {
 }
 
 /// `endpoint status` of all, as JSON, when they agree on that.
-fn statuses(all: &Ctl) -> Option<Vec<Value>> {
-    let json = all.tried_json(&["endpoint", "status", "--cluster"])?;
+fn statuses(all: &Etcdctl) -> Option<Vec<Value>> {
+    let json = all.try_json(&["endpoint", "status", "--cluster"])?;
     let statuses: Vec<Value> = json.as_array()?.iter().map(|one| one["Status"].clone()).collect();
     let first = leader_of(statuses.first()?)?;
     let agreed = statuses.iter().all(|status| leader_of(status) == Some(first));
@@ -237,17 +241,17 @@ fn statuses(all: &Ctl) -> Option<Vec<Value>> {
 }
 
 /// Who leads, and in which term, when all agree.
-fn leader(all: &Ctl) -> Option<(u64, u64)> {
+fn leader(all: &Etcdctl) -> Option<(u64, u64)> {
     statuses(all)?.first().and_then(leader_of)
 }
 
-fn members_tell_how_they_stand(all: &Ctl) {
+fn members_tell_how_they_stand(all: &Etcdctl) {
     wait_for("all to be healthy", || {
-        let health = all.tried(&["endpoint", "health", "--cluster"])?;
+        let health = all.try_ok(&["endpoint", "health", "--cluster"])?;
         let healthy = health.matches("is healthy: successfully committed proposal").count();
         (healthy == 3).then_some(())
     });
-    wait_for("a write", || all.tried(&["put", "how", "large"]));
+    wait_for("a write", || all.try_ok(&["put", "how", "large"]));
     let statuses = wait_for("a leader that all name", || statuses(all));
     assert_eq!(statuses.len(), 3);
     for status in &statuses {
@@ -260,7 +264,7 @@ fn members_tell_how_they_stand(all: &Ctl) {
     let leads = |status: &&Value| status["header"]["member_id"] == status["leader"];
     assert_eq!(statuses.iter().filter(leads).count(), 1);
     let table = wait_for("a table with one leader", || {
-        let table = all.tried(&["endpoint", "status", "--cluster", "-w", "table"])?;
+        let table = all.try_ok(&["endpoint", "status", "--cluster", "-w", "table"])?;
         (table.matches(" true |").count() == 1).then_some(table)
     });
     assert_eq!(table.matches("https://").count(), 3, "{table}");
@@ -268,7 +272,7 @@ fn members_tell_how_they_stand(all: &Ctl) {
     let revision = statuses[0]["header"]["revision"].as_i64().unwrap().to_string();
     // It is of the future for one that is behind.
     let hashes = wait_for("that revision at all", || {
-        all.tried_json(&["endpoint", "hashkv", "--cluster", "--rev", &revision])
+        all.try_json(&["endpoint", "hashkv", "--cluster", "--rev", &revision])
     });
     let hash = |one: &Value| one["HashKV"]["hash"].as_u64().unwrap();
     let hashes: Vec<u64> = hashes.as_array().unwrap().iter().map(hash).collect();
@@ -278,14 +282,14 @@ fn members_tell_how_they_stand(all: &Ctl) {
 
 /// Waits until `is_so` of every server's list of members: the list that etcdctl 3.4 gets is the asked one's
 /// own, which may hear of a change a moment later.
-fn lists_become(lab: &Lab, all: &Ctl, what: &str, is_so: impl Fn(&str) -> bool) {
+fn lists_become(lab: &Lab, all: &Etcdctl, what: &str, is_so: impl Fn(&str) -> bool) {
     for number in 1..=3 {
         let one = client(lab, &all.program, &[number]);
-        wait_for(what, || one.tried(&["member", "list"]).filter(|list| is_so(list)));
+        wait_for(what, || one.try_ok(&["member", "list"]).filter(|list| is_so(list)));
     }
 }
 
-fn members_come_and_go(lab: &Lab, all: &Ctl) {
+fn members_come_and_go(lab: &Lab, all: &Etcdctl) {
     let (voter, _) = wait_for("a leader", || leader(all));
     let voter = format!("{voter:x}");
     let url = |number: usize| format!("--peer-urls=https://{}.{number}:2380", lab.net);
@@ -319,15 +323,15 @@ fn members_come_and_go(lab: &Lab, all: &Ctl) {
     lists_become(lab, all, "no new member", |list| !list.contains("unstarted"));
 }
 
-fn leadership_moves(lab: &Lab, all: &Ctl) {
+fn leadership_moves(lab: &Lab, all: &Etcdctl) {
     let is_moved = |_| leadership_is_moved(lab, all).is_some();
     assert!((0..5).any(is_moved), "leadership is moved");
 }
 
 /// Moves leadership. `None` when there was an election meanwhile, so that it was another's to move.
-fn leadership_is_moved(lab: &Lab, all: &Ctl) -> Option<()> {
+fn leadership_is_moved(lab: &Lab, all: &Etcdctl) -> Option<()> {
     let before = leader(all)?;
-    let json = all.tried_json(&["member", "list"])?;
+    let json = all.try_json(&["member", "list"])?;
     let other = json["members"].as_array()?.iter().find(|member| member["ID"] != before.0)?;
     let number = other["name"].as_str()?["server".len()..][..1].parse().unwrap();
     let to = other["ID"].as_u64()?;
@@ -347,14 +351,14 @@ fn leadership_is_moved(lab: &Lab, all: &Ctl) -> Option<()> {
     (moved.trim_end() == wanted && after == to).then_some(())
 }
 
-fn leases_end(all: &Ctl) {
+fn leases_end(all: &Etcdctl) {
     // One that ends before its key is put is granted again.
     let id = wait_for("a key with a lease", || {
-        let granted = all.tried(&["lease", "grant", "2"])?;
+        let granted = all.try_ok(&["lease", "grant", "2"])?;
         let id = granted.split(' ').nth(1)?;
-        all.tried(&["put", "short", "lived", &format!("--lease={id}")]).map(|_| id.to_owned())
+        all.try_ok(&["put", "short", "lived", &format!("--lease={id}")]).map(|_| id.to_owned())
     });
-    wait_for("the key is gone", || all.tried(&["get", "short"])?.is_empty().then_some(()));
+    wait_for("the key is gone", || all.try_ok(&["get", "short"])?.is_empty().then_some(()));
     assert_eq!(all.ok(&["lease", "timetolive", &id]), format!("lease {id} already expired\n"));
 }
 
@@ -370,14 +374,14 @@ fn snapshots_are_saved(lab: &Lab, program: &std::path::Path) {
     std::fs::remove_file(&path).unwrap();
 }
 
-fn space_is_given_back(all: &Ctl) {
+fn space_is_given_back(all: &Etcdctl) {
     let defragmented = all.ok(&["defrag", "--cluster"]);
     assert_eq!(defragmented.matches("Finished defragmenting etcd member").count(), 3);
     all.ok(&["put", "after", "it"]);
     assert_eq!(all.ok(&["get", "after", "--print-value-only"]), "it\n");
 }
 
-fn locks_and_elections_are_held(all: &Ctl) {
+fn locks_and_elections_are_held(all: &Etcdctl) {
     assert_eq!(all.ok(&["lock", "mutex", "echo", "held"]), "held\n");
     let mut candidate = all
         .command(&["elect", "office", "somebody"])
@@ -386,14 +390,14 @@ fn locks_and_elections_are_held(all: &Ctl) {
         .spawn()
         .unwrap();
     wait_for("somebody is elected", || {
-        let held = all.tried(&["get", "office/", "--prefix", "--print-value-only"])?;
+        let held = all.try_ok(&["get", "office/", "--prefix", "--print-value-only"])?;
         (held == "somebody\n").then_some(())
     });
     candidate.kill().unwrap();
     candidate.wait().unwrap();
 }
 
-fn users_and_roles_come_and_go(all: &Ctl) {
+fn users_and_roles_come_and_go(all: &Etcdctl) {
     let told = all.refused(&["auth", "enable"]);
     assert!(told.contains("etcdserver: root user does not exist"), "{told}");
     assert_eq!(all.ok(&["user", "list"]), "");
@@ -407,7 +411,7 @@ fn users_and_roles_come_and_go(all: &Ctl) {
 
 /// etcd's own opinion of a small cluster: it writes for a minute, 150 a second at most, and clears up. Whether it
 /// calls that enough is shown only: it depends on what else this machine does (docs/benchmarks.md has it).
-fn performance_is_checked(all: &Ctl) {
+fn performance_is_checked(all: &Etcdctl) {
     let told = text(&all.run(&["check", "perf", "--load=s"]));
     let verdicts = told.rsplit('%').next().unwrap_or_default();
     eprintln!("check perf: {verdicts}");

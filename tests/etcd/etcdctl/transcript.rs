@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use regex::{Captures, Regex};
 
-use crate::support::etcd::{Ctl, text};
+use crate::support::etcd::{Etcdctl, text};
 
 /// No command takes so long.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ fn pattern(text: &str) -> Regex {
 pub(crate) type Step = (String, String);
 
 /// Plays `script`; its form is described at its beginning.
-pub(crate) fn play(ctl: &Ctl, script: &str) -> Vec<Step> {
+pub(crate) fn play(ctl: &Etcdctl, script: &str) -> Vec<Step> {
     let revision = ctl.json(&["get", "nothing"])["header"]["revision"].as_i64();
     let mut player = Player { ctl, revision: revision.expect("a revision"), lease: String::new() };
     let lines = script.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -52,7 +52,7 @@ pub(crate) fn play(ctl: &Ctl, script: &str) -> Vec<Step> {
 }
 
 struct Player<'a> {
-    ctl: &'a Ctl,
+    ctl: &'a Etcdctl,
     revision: i64,
     lease: String,
 }
@@ -114,7 +114,7 @@ impl Player<'_> {
 }
 
 /// Runs a command with `input` to its end, or until a line with the word `until` was printed.
-fn run(ctl: &Ctl, words: &[&str], input: &str, until: Option<&str>) -> String {
+fn run(ctl: &Etcdctl, words: &[&str], input: &str, until: Option<&str>) -> String {
     let mut command = ctl.command(words);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     command.stderr(if until.is_some() { Stdio::null() } else { Stdio::piped() });

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use crate::support::etcd::{COMMAND_TIMEOUT, Ctl, Etcd, etcd_program, text};
+use crate::support::etcd::{COMMAND_TIMEOUT, Etcd, Etcdctl, etcd_program, text};
 use crate::support::server::Server;
-use crate::support::store::{Store, insist};
-use crate::support::three_members::Trio;
+use crate::support::store::{Store, retry_transient};
+use crate::support::three_members::ThreeMembers;
 use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::node::snapshots::inspect::inspect;
 
@@ -28,8 +28,8 @@ fn tools() -> (PathBuf, PathBuf) {
     (etcd_program("etcdctl"), etcd_program("etcdutl"))
 }
 
-fn ctl(program: &Path, url: &str) -> Ctl {
-    Ctl { program: program.to_owned(), endpoints: url.to_owned(), bundle: None }
+fn ctl(program: &Path, url: &str) -> Etcdctl {
+    Etcdctl { program: program.to_owned(), endpoints: url.to_owned(), bundle: None }
 }
 
 fn utl(program: &Path, arguments: &[&str]) -> Output {
@@ -39,20 +39,20 @@ fn utl(program: &Path, arguments: &[&str]) -> Output {
 }
 
 /// Something of everything. Gives the lease.
-fn fill(ctl: &Ctl, store: &Store) -> String {
+fn fill(ctl: &Etcdctl, store: &Store) -> String {
     let granted = ctl.ok(&["lease", "grant", "5000"]);
     let lease = granted.split(' ').nth(1).unwrap().to_owned();
     for number in 0..300 {
         let (key, value) = (format!("k{:03}", number * 7 % 100), "x".repeat(number * 11));
-        insist("a write", || store.put(&key, &value));
+        retry_transient("a write", || store.put(&key, &value));
         if number % 10 == 0 {
-            insist("a deletion", || store.delete(&format!("k{:03}", number % 100)));
+            retry_transient("a deletion", || store.delete(&format!("k{:03}", number % 100)));
         }
     }
     ctl.ok(&["put", "leased", "value", &format!("--lease={lease}")]);
     ctl.ok(&["put", "large", &"y".repeat(100_000)]);
     ctl.ok(&["compaction", &COMPACTED.to_string()]);
-    insist("a write", || store.put("last", "one"));
+    retry_transient("a write", || store.put("last", "one"));
     ctl.ok(&["user", "add", "root:secret"]);
     ctl.ok(&["user", "add", "reader:secret"]);
     ctl.ok(&["user", "add", "keyed", "--no-password"]);
@@ -87,9 +87,9 @@ impl Content {
     }
 }
 
-fn content(ctl: &Ctl, store: &Store) -> Content {
-    let (revision, pairs) = insist("a read", || store.all());
-    let hash = |revision| insist("a hash", || store.hash(revision));
+fn content(ctl: &Etcdctl, store: &Store) -> Content {
+    let (revision, pairs) = retry_transient("a read", || store.all());
+    let hash = |revision| retry_transient("a hash", || store.hash(revision));
     // At the compacted revision itself etcd remembers the hash from before it compacted.
     let hashes = (COMPACTED + 1..=revision).map(hash).collect();
     let users = ctl.ok(&["user", "list"]);
@@ -97,7 +97,7 @@ fn content(ctl: &Ctl, store: &Store) -> Content {
 }
 
 /// The lease holds its key, users log in, what a role does not allow is denied, and it can be written.
-fn works(ctl: &Ctl, store: &Store, lease: &str) {
+fn works(ctl: &Etcdctl, store: &Store, lease: &str) {
     let kept = ctl.json(&["lease", "timetolive", lease, "--keys"]);
     assert_eq!(kept["granted-ttl"], 5000);
     assert_eq!(kept["keys"], serde_json::json!(["bGVhc2Vk"]));
@@ -117,8 +117,8 @@ fn works(ctl: &Ctl, store: &Store, lease: &str) {
 #[test]
 fn a_cluster_moves_out_to_etcd() {
     let (etcdctl, etcdutl) = tools();
-    let trio = Trio::new();
-    let mut members = trio.begin(&[1], &[]);
+    let trio = ThreeMembers::new();
+    let mut members = trio.start_cluster(&[1], &[]);
     let (own, store) = (ctl(&etcdctl, &trio.url(1, 2379)), trio.store(&[1]));
     let lease = fill(&own, &store);
     let before = content(&own, &store);
@@ -198,7 +198,7 @@ fn reset(data: &Path, from: &Path) -> Output {
 }
 
 /// A client of a server, with the files as it calls them in a directory of its own.
-fn ctl_of(server: &Server, program: &Path, home: &Path) -> Ctl {
+fn ctl_of(server: &Server, program: &Path, home: &Path) -> Etcdctl {
     let files = server.files();
     let bundle = home.join("client");
     std::fs::create_dir_all(&bundle).unwrap();
@@ -207,7 +207,7 @@ fn ctl_of(server: &Server, program: &Path, home: &Path) -> Ctl {
         std::fs::copy(from, bundle.join(to)).unwrap();
     }
     let endpoints = format!("https://{}:2379", *SERVER);
-    Ctl { program: program.to_owned(), endpoints, bundle: Some(bundle) }
+    Etcdctl { program: program.to_owned(), endpoints, bundle: Some(bundle) }
 }
 
 #[test]

@@ -8,11 +8,11 @@ use std::process::{Command, Output};
 use k3sup_rs::node::database::bump_revision;
 
 use super::{COMPACTED, content, ctl, fill, tools, utl, works};
-use crate::support::etcd::{Ctl, Etcd, text};
+use crate::support::etcd::{Etcd, Etcdctl, text};
 use crate::support::member::Member;
 use crate::support::store::Store;
 use crate::support::subnet;
-use crate::support::three_members::Trio;
+use crate::support::three_members::ThreeMembers;
 use crate::support::{BINARY, shown, wait_for};
 
 const BUMP: i64 = 1_000_000;
@@ -24,7 +24,13 @@ fn own(arguments: &[&str]) -> Output {
 }
 
 /// Restores one of three members.
-fn restore(trio: &Trio, member: usize, members: &[usize], from: &Path, more: &[&str]) -> Output {
+fn restore(
+    trio: &ThreeMembers,
+    member: usize,
+    members: &[usize],
+    from: &Path,
+    more: &[&str],
+) -> Output {
     let (name, url) = (format!("m{member}"), trio.url(member, 2380));
     let data = trio.directory.path().join(&name);
     let initial = trio.initial(members);
@@ -69,7 +75,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
     let (lease, before, saved, copied) = filled(&etcdctl, home.path());
     same_status(&etcdutl, &saved);
 
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let all = [1, 2, 3];
     let refused = restore(&trio, 1, &all, &copied, &[]);
     assert!(text(&refused).contains("it has no hash at its end"), "{}", shown(&refused));
@@ -83,7 +89,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
     let again = restore(&trio, 1, &all, &saved, &[]);
     assert!(text(&again).contains("not empty"), "{}", shown(&again));
 
-    let mut members = trio.begin(&all, &[]);
+    let mut members = trio.start_cluster(&all, &[]);
     let (own, store) = (ctl(&etcdctl, &trio.url(1, 2379)), trio.store(&all));
     wait_for("the members answer", || store.revision().ok());
     content(&own, &store).assert_same(&before);
@@ -108,11 +114,11 @@ fn members_begin_with_a_snapshot_of_etcds() {
 #[test]
 fn revisions_go_on_further_as_in_etcd() {
     let (etcdctl, etcdutl) = tools();
-    let trio = Trio::new();
+    let trio = ThreeMembers::new();
     let home = tempfile::tempdir().unwrap();
     let saved = home.path().join("saved");
     {
-        let _members = trio.begin(&[1], &[]);
+        let _members = trio.start_cluster(&[1], &[]);
         fill(&ctl(&etcdctl, &trio.url(1, 2379)), &trio.store(&[1]));
         ctl(&etcdctl, &trio.url(1, 2379)).ok(&["snapshot", "save", saved.to_str().unwrap()]);
     }
@@ -122,7 +128,7 @@ fn revisions_go_on_further_as_in_etcd() {
     assert!(done.status.success(), "{}", shown(&done));
     let alone = restore(&trio, 3, &[3], &saved, &further[..2]);
     assert_eq!(alone.status.code(), Some(5), "{}", shown(&alone));
-    let _member = trio.begin(&[2], &[]);
+    let _member = trio.start_cluster(&[2], &[]);
 
     let address = subnet::address();
     let restored = tempfile::tempdir().unwrap();
@@ -140,7 +146,8 @@ fn revisions_go_on_further_as_in_etcd() {
     let (revision, pairs) = ours.all().unwrap();
     assert_eq!((revision, &pairs), (theirs.all().unwrap().0, &theirs.all().unwrap().1));
     assert!(revision > BUMP && !pairs.is_empty());
-    let refused = |ctl: Ctl| ctl.refused(&["get", "large", &format!("--rev={}", COMPACTED + 1)]);
+    let refused =
+        |ctl: Etcdctl| ctl.refused(&["get", "large", &format!("--rev={}", COMPACTED + 1)]);
     let words = refused(ctl(&etcdctl, &trio.url(2, 2379)));
     assert!(words.contains("has been compacted"), "{words}");
     wait_for("etcd has compacted", || {

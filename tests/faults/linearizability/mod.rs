@@ -19,7 +19,7 @@ use crate::support::member::Member;
 use crate::support::prerequisites;
 use crate::support::seed::Random;
 use crate::support::store::Store;
-use crate::support::three_members::Trio;
+use crate::support::three_members::ThreeMembers;
 use crate::support::wait_for;
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
@@ -42,7 +42,7 @@ fn faketime() -> String {
 struct Lab {
     // They end before their directory does.
     members: [Option<Member>; 4],
-    trio: Trio,
+    trio: ThreeMembers,
     ways: Ways,
     /// That of the third member.
     disk: Disk,
@@ -50,7 +50,7 @@ struct Lab {
 
 impl Lab {
     fn new() -> Self {
-        let trio = Trio::new();
+        let trio = ThreeMembers::new();
         let data = trio.directory.path().join("m3");
         std::fs::create_dir(&data).unwrap();
         prerequisites::file(faketime());
