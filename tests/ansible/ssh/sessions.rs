@@ -230,6 +230,7 @@ async fn a_changed_key_and_another_type_of_key_are_refused() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn modes_are_kept() {
     let host = Host::start(3);
     let known = host.dir.path().join("known");
@@ -325,6 +326,7 @@ async fn link(to: SocketAddr, cut_after: Arc<AtomicU64>) -> SocketAddr {
 }
 
 #[tokio::test]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn a_link_cut_while_pushing_leaves_nothing_behind() {
     let host = Host::start(5);
     let size = std::fs::metadata(crate::support::BINARY).unwrap().len();
@@ -354,6 +356,7 @@ async fn a_link_cut_while_pushing_leaves_nothing_behind() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn a_link_cut_under_a_big_change_is_noticed_and_leaves_the_old_file() {
     let host = Host::start(9);
     let cut = Arc::new(AtomicU64::new(0));
@@ -404,6 +407,7 @@ async fn a_lost_host_is_a_typed_loss_and_stays_lost() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn twenty_first_contacts_at_once_write_twenty_lines() {
     let host = Host::start(7);
     let known = host.dir.path().join("known");
