@@ -56,7 +56,7 @@ fn built_in(servers: usize) -> Lab {
 }
 
 #[test]
-#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
     let lab = built_in(3);
     let store = Store::of(&lab, &[1, 2, 3]);
