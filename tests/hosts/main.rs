@@ -1,6 +1,6 @@
 //! Real hosts: systemd, OpenSSH, sudo and HAProxy of Debian, in systemd-nspawn machines.
 //!
-//! They need root, and the tree that `.ci/hosts` makes: where there is none, tests say SKIPPED.
+//! They need root, and the root file system that `cargo xtask tools` builds. `cargo xtask test` runs them.
 
 #![allow(
     clippy::expect_used,
@@ -13,15 +13,16 @@
 )]
 
 mod cgroups;
-mod disturbed;
 mod ends;
 mod faults;
 mod fleet;
+mod interrupted;
 mod k3s;
 mod k3s_faults;
 mod k3s_lifecycle;
-mod life;
+mod lifecycle;
 mod machines;
+mod operations;
 mod pods;
 mod secrets;
 mod serving;
@@ -30,4 +31,3 @@ mod support;
 mod traffic;
 mod trees;
 mod units;
-mod verbs;

@@ -1,0 +1,61 @@
+//! Small playbooks and inventories, each for something that people do with Ansible: the product must leave, count
+//! and list the same. `tests/cases` holds them with the results that Ansible produced, and the script that compares.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::support::BINARY;
+use crate::support::prerequisites;
+
+/// Names of cases that are known to fail, one a line. It only ever gets shorter.
+const KNOWN: &str = include_str!("../cases/known-failures.txt");
+
+/// Returns `PATH` with ansible-core in front, whose libraries Python modules import.
+fn path() -> std::ffi::OsString {
+    let ansible = prerequisites::in_target("ansible/bin");
+    prerequisites::file(ansible.join("ansible-playbook"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let all = std::iter::once(ansible).chain(std::env::split_paths(&path));
+    std::env::join_paths(all).unwrap()
+}
+
+/// Runs `program`, which must end well.
+fn must(program: &str, arguments: &[&str]) {
+    assert!(Command::new(program).args(arguments).status().unwrap().success(), "{program} fails");
+}
+
+#[test]
+#[ignore = "needs ansible-core: run `cargo xtask test`"]
+fn playbooks_and_inventories_come_to_the_same_as_with_ansible() {
+    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
+    let copy = tempfile::tempdir().unwrap();
+    let all = copy.path().to_str().unwrap();
+    must("cp", &["-r", &format!("{}/.", cases.display()), all]);
+    // Some cases depend on file modes, which in a checkout depend on the umask.
+    must("chmod", &["-R", "u=rwX,go=rX", all]);
+    let script: PathBuf = copy.path().join("run");
+    let output =
+        Command::new(&script).env("PATH", path()).args(["--product", BINARY]).output().unwrap();
+    let told = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let last = told.lines().last().unwrap_or_default();
+    assert!(last.contains(" passed, "), "the cases did not run\n{told}{errors}");
+    // `name: what is different`, and a last line with the counts.
+    let failed: BTreeMap<&str, &str> = told
+        .lines()
+        .filter(|line| *line != last)
+        .filter_map(|line| line.split_once(": "))
+        .collect();
+    let known: Vec<&str> = KNOWN.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let mut wrong: Vec<String> = known
+        .iter()
+        .filter(|name| !failed.contains_key(*name))
+        .map(|name| {
+            format!("{name} passes: take it off the list in tests/cases/known-failures.txt")
+        })
+        .collect();
+    let new = failed.iter().filter(|(name, _)| !known.contains(name));
+    wrong.extend(new.map(|(name, difference)| format!("{name}: {difference}")));
+    assert!(wrong.is_empty(), "{}\n{last}", wrong.join("\n"));
+}

@@ -1,0 +1,205 @@
+//! A playbook of one's own, on hosts that are no cluster.
+
+use crate::support;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use crate::support::{Lab, shown};
+
+const INVENTORY: &str = "\
+all:
+  vars:
+    cluster_name: play
+    ansible_connection: lab
+  children:
+    web:
+      hosts:
+        web[1:2]:
+      vars:
+        greeting: hello
+";
+
+const PLAYBOOK: &str = "\
+- hosts: web
+  tasks:
+    - name: A directory
+      file: {path: \"{{ lab_root }}/srv\", state: directory, mode: '0750'}
+    - name: A page
+      template: {src: page.j2, dest: \"{{ lab_root }}/srv/page\"}
+      notify: tell
+    - name: A file
+      copy: {src: plain.txt, dest: \"{{ lab_root }}/srv/plain\"}
+    - name: A file of a command
+      command: {cmd: \"touch {{ lab_root }}/srv/made\", creates: \"{{ lab_root }}/srv/made\"}
+    - name: Units
+      systemd: {daemon_reload: true}
+  handlers:
+    - name: tell
+      debug: {msg: the page is new}
+";
+
+/// A lab of two hosts in group `web`, with the playbook beside the inventory. It has the name of the one that
+/// `up` runs, which wants servers.
+fn lab() -> Lab {
+    let lab = Lab::new(1, 0);
+    let hosts = INVENTORY.replace(
+        "web[1:2]:",
+        &format!("web1: {{ansible_host: {0}.31}}\n        web2: {{ansible_host: {0}.32}}", lab.net),
+    );
+    fs::write(&lab.inventory, hosts).unwrap();
+    let dir = lab.dir.path();
+    for (name, text) in [
+        ("site.yml", PLAYBOOK),
+        ("templates/page.j2", "{{ greeting }} from {{ inventory_hostname }}\n"),
+        ("files/plain.txt", "plain\n"),
+    ] {
+        let path = dir.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    lab
+}
+
+#[test]
+fn a_playbook_of_ones_own_changes_hosts_once() {
+    let lab = lab();
+    let playbook = lab.dir.path().join("site.yml");
+    let play = ["play", "-i", lab.inventory_path(), playbook.to_str().unwrap()];
+
+    // A command's files are as on any host, also where a login's umask is narrow.
+    let narrow = Command::new("sh")
+        .args(["-c", "umask 077 && exec \"$@\"", "sh", support::BINARY])
+        .args(play)
+        .env("K3SUP_LAB_DIR", lab.dir.path().join("labs"))
+        .env("XDG_CONFIG_HOME", lab.dir.path().join("config"))
+        .env("XDG_STATE_HOME", lab.dir.path().join("state"))
+        .output()
+        .unwrap();
+    assert!(narrow.status.success(), "{}", shown(&narrow));
+    let first = String::from_utf8(narrow.stdout).unwrap();
+    assert_eq!(first.matches("the page is new").count(), 2, "{first}");
+    assert!(!first.contains("not the built-in one"), "{first}");
+    let page = lab.dir.path().join("labs/play/web2/srv/page");
+    assert_eq!(fs::read_to_string(page).unwrap(), "hello from web2\n");
+
+    let made = lab.dir.path().join("labs/play/web2/srv/made");
+    assert_eq!(fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o644);
+
+    let second = lab.ok(play);
+    assert_eq!(second.matches("changed=0").count(), 2, "{second}");
+    assert!(!second.contains("the page is new"), "{second}");
+    assert!(!lab.dir.path().join("config/k3sup-rs/clusters/play/token").exists());
+}
+
+#[test]
+fn a_playbook_that_is_not_there_is_named() {
+    let lab = lab();
+    let output = lab.run(["play", "-i", lab.inventory_path(), "/nowhere/site.yml"]);
+    assert_eq!(output.status.code(), Some(5), "{}", shown(&output));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("/nowhere/site.yml"));
+}
+
+#[test]
+fn hosts_outside_the_limit_are_in_hostvars() {
+    let lab = Lab::new(0, 0);
+    let hosts =
+        "[web]\nhere\n[db]\ndb[1:3] url='{{ inventory_hostname }}:{{ hostvars.here.port }}'\n";
+    let play = r#"
+- hosts: web:nobody
+  connection: local
+  gather_facts: false
+  tasks:
+    - set_fact: {port: 5432}
+    - debug: {msg: "{{ hostvars.db2.url }} {{ hostvars.db3.group_names[0] }} {{ hostvars | join(',') }}"}
+    - add_host: {name: db3, groups: added}
+    - debug: {msg: "then {{ hostvars.db3.group_names[0] }} {{ hostvars.db4 is defined }}"}
+"#;
+    fs::write(lab.dir.path().join("hosts.ini"), hosts).unwrap();
+    fs::write(lab.dir.path().join("play.yml"), play).unwrap();
+    let said = lab.ok(["play", "play.yml", "-i", "hosts.ini", "--limit", "here"]);
+    assert!(said.contains("db2:5432 db db1,db2,db3,here"), "{said}");
+    assert!(said.contains("then added False"), "{said}");
+}
+
+#[test]
+fn in_a_check_a_fact_is_as_unknown_as_the_result_that_it_is_made_of() {
+    let lab = Lab::new(0, 0);
+    let play = r#"
+- hosts: localhost
+  gather_facts: false
+  tasks:
+    - {command: {cmd: "echo made", creates: /nowhere/made}, register: said}
+    - set_fact: {word: "{{ said.stdout }}"}
+    - debug: {msg: "{{ word }}"}
+"#;
+    fs::write(lab.dir.path().join("play.yml"), play).unwrap();
+    let output = lab.run(["play", "play.yml", "--check"]);
+    assert_eq!(output.status.code(), Some(7), "{}", shown(&output));
+    assert!(shown(&output).contains("`word` is not known yet"), "{}", shown(&output));
+}
+
+/// In the place of `docker`: its container is a directory, once that is there.
+const DOCKER: &str = r#"#!/bin/sh
+[ "$1 $2 $3 $4" = "exec --interactive --user=app box" ] || exit 125
+[ -d box ] || { echo "No such container: box" >&2; exit 1; }
+shift 4
+exec env -u XDG_CACHE_HOME HOME="$PWD/box" K3SUP_LAB_ROOT="$PWD/box" "$@"
+"#;
+
+/// Makes the container, then works in it.
+const IN_A_CONTAINER: &str = r#"
+- hosts: box
+  gather_facts: false
+  tasks:
+    - {command: "mkdir {{ playbook_dir }}/box", delegate_to: localhost}
+- hosts: box
+  tasks:
+    - {shell: "cp ~/.cache/k3sup-rs/k3sup-rs-???????????????? ~/first"}
+    - {binary: {path: "{{ playbook_dir }}/box/whole"}}
+"#;
+
+#[test]
+fn a_container_that_a_play_makes_gets_the_small_executor_until_it_needs_the_program() {
+    let lab = Lab::new(0, 0);
+    let at = |name: &str| lab.dir.path().join(name);
+    fs::write(at("hosts.ini"), "box ansible_connection=docker ansible_user=app\n").unwrap();
+    fs::write(at("play.yml"), IN_A_CONTAINER).unwrap();
+    fs::write(at("docker"), DOCKER).unwrap();
+    fs::set_permissions(at("docker"), fs::Permissions::from_mode(0o755)).unwrap();
+    let path = format!("{}:/usr/bin:/bin", lab.dir.path().display());
+    let run = |args: &[&str]| lab.command(args).env("PATH", &path).output().unwrap();
+
+    let none = run(&["exec", "-i", "hosts.ini", "--", "true"]);
+    assert_eq!(none.status.code(), Some(4), "{}", shown(&none));
+    assert!(shown(&none).contains("No such container"), "{}", shown(&none));
+    let played = run(&["play", "play.yml", "-i", "hosts.ini"]);
+    assert!(played.status.success(), "{}", shown(&played));
+    let executor = format!("{}-executor", support::BINARY);
+    for (there, here) in [("box/first", executor.as_str()), ("box/whole", support::BINARY)] {
+        assert!(fs::read(at(there)).unwrap() == fs::read(here).unwrap(), "{there} is not {here}");
+    }
+}
+
+#[test]
+fn a_playbook_is_listed_without_a_host() {
+    let lab = lab();
+    let play = ["play", "site.yml", "-i", lab.inventory_path()];
+    let with = |more: &[&str]| lab.ok([&play, more].concat());
+    assert_eq!(with(&["--syntax-check"]), "\nplaybook: site.yml\n");
+    assert!(with(&["--list-hosts", "-l", "web2"]).ends_with("    hosts (1):\n      web2\n"));
+    assert!(with(&["--list-tasks"]).contains("    tasks:\n      A directory\tTAGS: []\n"));
+    assert!(
+        with(&["--list-tasks", "--list-tags", "-t", "x"])
+            .ends_with("tasks:\n      TASK TAGS: []\n")
+    );
+    fs::write(lab.dir.path().join("templates/page.j2"), "{% if %}").unwrap();
+    let refused =
+        lab.command_of(support::BINARY.as_ref(), play).arg("--syntax-check").output().unwrap();
+    assert!(
+        !refused.status.success() && shown(&refused).contains("page.j2:1"),
+        "{}",
+        shown(&refused)
+    );
+    assert!(!lab.dir.path().join("labs/play/web1").exists());
+}

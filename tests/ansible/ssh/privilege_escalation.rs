@@ -1,0 +1,317 @@
+//! Becoming another user by the real sudo and doas over a real sshd. What is not installed, or needs
+//! root, is skipped, and said.
+
+#![expect(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail by panicking")]
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, options, reach, status};
+use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
+use k3sup_rs::remote::hostkey::HostKeyMode;
+use k3sup_rs::remote::{Become, Method, RemoteError, Session, SshTarget};
+
+/// So that each has a name of its own.
+static PEOPLE: AtomicU32 = AtomicU32::new(0);
+
+/// A user of this machine with a password, and what sudo and doas let it do; gone with the test.
+struct Person {
+    name: String,
+}
+
+impl Person {
+    const PASSWORD: &str = "cAnary-5417 pass'word";
+
+    /// Adds a user to this machine.
+    fn new() -> Self {
+        prerequisites::disposable_machine();
+        let number = PEOPLE.fetch_add(1, Ordering::Relaxed);
+        let name = format!("k3sup-test-{}-{number}", std::process::id());
+        let made = Command::new("useradd").args(["-m", "-s", "/bin/sh", &name]).status().unwrap();
+        assert!(made.success());
+        let person = Self { name };
+        let mut chpasswd = Command::new("chpasswd").stdin(Stdio::piped()).spawn().unwrap();
+        let line = format!("{}:{}\n", person.name, Self::PASSWORD);
+        chpasswd.stdin.take().unwrap().write_all(line.as_bytes()).unwrap();
+        assert!(chpasswd.wait().unwrap().success());
+        person
+    }
+
+    fn sudoers(&self) -> PathBuf {
+        Path::new("/etc/sudoers.d").join(&self.name)
+    }
+
+    /// `WHO` is the user.
+    fn may(&self, rules: &str) {
+        let rules = rules.replace("WHO", &self.name) + "\n";
+        std::fs::write(self.sudoers(), rules).unwrap();
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o440);
+        std::fs::set_permissions(self.sudoers(), mode).unwrap();
+    }
+}
+
+impl Drop for Person {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(self.sudoers());
+        if let Ok(id) = Command::new("id").args(["-u", &self.name]).output() {
+            let id = String::from_utf8_lossy(&id.stdout);
+            let _ = std::fs::remove_dir_all(format!("/var/tmp/k3sup-rs-{}-shared", id.trim()));
+        }
+        let _ =
+            Command::new("userdel").args(["-r", "-f", &self.name]).stderr(Stdio::null()).status();
+    }
+}
+
+/// Looks for the password where no secret may be, all the time.
+struct Watch {
+    stop: Arc<AtomicBool>,
+    thread: Option<std::thread::JoinHandle<Vec<String>>>,
+}
+
+impl Watch {
+    fn start() -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let thread = std::thread::spawn(move || {
+            let mut found = Vec::new();
+            while !stopped.load(Ordering::Relaxed) {
+                for entry in std::fs::read_dir("/proc").unwrap().flatten() {
+                    for file in ["cmdline", "environ"] {
+                        let text = std::fs::read(entry.path().join(file)).unwrap_or_default();
+                        if String::from_utf8_lossy(&text).contains("cAnary-5417") {
+                            found.push(format!("{}/{file}", entry.path().display()));
+                        }
+                    }
+                }
+                std::thread::sleep(std::time::Duration::from_millis(2));
+            }
+            found
+        });
+        Self { stop, thread: Some(thread) }
+    }
+
+    fn found(mut self) -> Vec<String> {
+        self.stop.store(true, Ordering::Relaxed);
+        self.thread.take().unwrap().join().unwrap()
+    }
+}
+
+/// The executor answers as root, and every byte gets through.
+async fn works(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
+    let mut session = session.unwrap_or_else(|error| panic!("{about}: {error:?}"));
+    let argv = ["id", "-u"].map(str::to_owned).to_vec();
+    let spec = CommandSpec { argv, timeout_ms: 20_000, ..CommandSpec::default() };
+    let answers = session.read(vec![Read::Command(spec)]).await.unwrap();
+    let [Ok(Observed::Output(output))] = answers.as_slice() else { panic!("{about}: {answers:?}") };
+    assert_eq!(&output.stdout[..], b"0\n", "{about}");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    let bytes: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
+    let put = Change::PutFile {
+        path: path.to_str().unwrap().to_owned(),
+        content: FileContent::Bytes(bytes.clone().into()),
+        mode: 0o600,
+        owner: None,
+        group: None,
+        backup: false,
+        validate: Vec::new(),
+    };
+    assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(Done::Ok)], "{about}");
+    assert!(std::fs::read(&path).unwrap() == bytes, "{about}: the bytes are other ones");
+}
+
+/// A refusal of sudo: its words and its hint.
+fn refused(session: Result<Box<dyn Session>, RemoteError>, about: &str) -> String {
+    match session.err().unwrap() {
+        RemoteError::Become { message, hint } => format!("{message} ({})", hint.unwrap()),
+        other => panic!("{about}: {other:?}"),
+    }
+}
+
+fn root(method: Method, password: Option<&str>) -> Become {
+    Become { password: password.map(Into::into), method, ..Become::new("root") }
+}
+
+#[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
+async fn sudo_is_asked_in_every_way_it_wants() {
+    prerequisites::program("sudo");
+    let (sshd, person) = (Sshd::start(""), Person::new());
+    let executor = crate::support::BINARY;
+    let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
+    let ask = async |password: Option<&str>| {
+        let target = SshTarget { user: person.name.clone(), ..sshd.target() };
+        reach(target, Some(root(Method::Sudo, password)), &options).await
+    };
+    let watch = Watch::start();
+    let right = Some(Person::PASSWORD);
+    let mut said = Vec::new();
+    let all = "WHO ALL=(ALL) ALL\nDefaults:WHO timestamp_timeout=0";
+    for more in ["!requiretty", "requiretty", "use_pty", "requiretty, use_pty", "passwd_tries=1"] {
+        person.may(&format!("WHO ALL=(ALL) NOPASSWD: ALL\nDefaults:WHO {more}"));
+        works(ask(None).await, more).await;
+        works(ask(right).await, more).await;
+        person.may(&format!("{all}\nDefaults:WHO {more}"));
+        works(ask(right).await, more).await;
+        let wrong = refused(ask(Some("guess")).await, more);
+        assert!(wrong.contains("does not accept the password"), "{more}: {wrong}");
+        let none = refused(ask(None).await, more);
+        assert!(none.contains("-K"), "{more}: {none}");
+        said.extend([wrong, none]);
+    }
+    person.may("");
+    let stranger = refused(ask(right).await, "not in sudoers");
+    assert!(!stranger.contains("does not accept") && stranger.contains("sudo"), "{stranger}");
+    assert_eq!(watch.found(), Vec::<String>::new());
+    let said = said.concat() + &stranger + &sshd.log();
+    assert!(!said.contains("cAnary-5417"), "{said}");
+}
+
+#[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
+async fn a_host_without_sudo_says_so() {
+    let person = Person::new();
+    let bin = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(bin.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
+        .unwrap();
+    for program in
+        ["sh", "sha256sum", "id", "uname", "gzip", "mkdir", "chmod", "mv", "find", "rm", "cat"]
+    {
+        std::os::unix::fs::symlink(prerequisites::program(program), bin.path().join(program))
+            .unwrap();
+    }
+    let path = format!("SetEnv PATH={}", bin.path().display());
+    let sshd = Sshd::start(&path);
+    let executor = crate::support::BINARY;
+    let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
+    let target = SshTarget { user: person.name.clone(), ..sshd.target() };
+    let error = reach(target, Some(root(Method::Sudo, None)), &options).await;
+    let said = refused(error, "no sudo");
+    assert!(said.contains("not found") && said.contains("install sudo"), "{said}");
+}
+
+/// `doas.conf`, gone with the test.
+struct Rules<'a>(&'a Path);
+
+impl Drop for Rules<'_> {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(self.0);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
+async fn doas_is_asked_with_and_without_a_password() {
+    let rules = Path::new("/etc/doas.conf");
+    prerequisites::program("doas");
+    assert!(!rules.exists(), "this test writes {}: move the existing one away", rules.display());
+    let (sshd, person) = (Sshd::start(""), Person::new());
+    let rules = Rules(rules);
+    let executor = crate::support::BINARY;
+    let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
+    let ask = async |password: Option<&str>| {
+        let target = SshTarget { user: person.name.clone(), ..sshd.target() };
+        reach(target, Some(root(Method::Doas, password)), &options).await
+    };
+    let watch = Watch::start();
+    std::fs::write(rules.0, format!("permit nopass {} as root\n", person.name)).unwrap();
+    works(ask(None).await, "nopass").await;
+    works(ask(Some(Person::PASSWORD)).await, "nopass with a password").await;
+    std::fs::write(rules.0, format!("permit {} as root\n", person.name)).unwrap();
+    works(ask(Some(Person::PASSWORD)).await, "password").await;
+    let wrong = refused(ask(Some("guess")).await, "wrong");
+    assert!(wrong.contains("does not accept the password"), "{wrong}");
+    let none = refused(ask(None).await, "none");
+    assert!(none.contains("-K"), "{none}");
+    assert_eq!(watch.found(), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
+fn passwords_are_asked_for_on_the_command_line() {
+    prerequisites::program("sudo");
+    let (sshd, person) = (Sshd::start(""), Person::new());
+    person.may("WHO ALL=(ALL) ALL\nDefaults:WHO timestamp_timeout=0");
+    let home = tempfile::tempdir().unwrap();
+    let config = format!(
+        "Host web\n  HostName 127.0.0.1\n  Port {}\n  IdentityFile {}\n  User {}\n  \
+         UserKnownHostsFile ~/known\n",
+        sshd.port,
+        sshd.path("client_key").display(),
+        person.name
+    );
+    let become_ = "      ansible_become: true\n";
+    let watch = Watch::start();
+    let ask = |input: &str| status(home.path(), &config, become_, &["-K"], input);
+    let right = ask(&format!("{}\n", Person::PASSWORD));
+    assert!(right.contains("one: no node answers"), "{right}");
+    let wrong = ask("guess\n");
+    assert!(wrong.contains("does not accept the password to become root"), "{wrong}");
+
+    let none = status(home.path(), &config, become_, &[], "");
+    assert!(none.contains("cannot become root"), "{none}");
+    assert_eq!(watch.found(), Vec::<String>::new());
+}
+
+/// Plays that log in as FIRST, who may become anybody, and as SECOND, who may not.
+const TWO_LOGINS: &str = r#"
+- hosts: all
+  remote_user: FIRST
+  tasks:
+    - {stat: {path: ~SECOND/own/file}, failed_when: false}
+    - become: true
+      become_user: SECOND
+      block:
+        - {file: {path: ~/own, state: directory, mode: "0700"}, notify: tell}
+        - {copy: {dest: ~/own/file, content: theirs}}
+    - {slurp: {src: ~SECOND/own/file}, register: denied, ignore_errors: true}
+    - {slurp: {src: ~SECOND/own/file}, register: read, become: true}
+    - {user: {name: FIRST, groups: SECOND, append: true}, become: true}
+    - meta: reset_connection
+    - {command: id -Gn, register: own}
+    - assert: {that: [denied is failed, read.content | b64decode == 'theirs', "'SECOND' in own.stdout"]}
+  handlers:
+    - {name: tell, debug: {msg: "told {{ ansible_user_id }}"}}
+- hosts: all
+  vars: {ansible_user: SECOND}
+  tasks:
+    - {command: id -un, register: who}
+    - assert: {that: [who.stdout == 'SECOND', ansible_user_id == 'SECOND']}
+"#;
+
+/// A play in which nobody is root.
+const NO_ROOT: &str = r#"
+- hosts: all
+  remote_user: SECOND
+  tasks:
+    - {copy: {dest: ~/plain, content: mine}, notify: tell}
+  handlers:
+    - {name: tell, debug: {msg: "told {{ ansible_user_id }}"}}
+"#;
+
+#[test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
+fn plays_log_in_and_work_as_the_users_that_they_name() {
+    prerequisites::program("sudo");
+    let (sshd, second, first) = (Sshd::start(""), Person::new(), Person::new());
+    first.may("WHO ALL=(ALL) NOPASSWD: ALL");
+    let lab = crate::support::Lab::new(0, 0);
+    let inventory = format!(
+        "web ansible_host=127.0.0.1 ansible_port={} ansible_private_key_file={} \
+         ansible_ssh_common_args='-F none -o UserKnownHostsFile={}'\n",
+        sshd.port,
+        sshd.path("client_key").display(),
+        sshd.path("learned").display()
+    );
+    std::fs::write(lab.dir.path().join("hosts.ini"), inventory).unwrap();
+    for (playbook, person) in [(TWO_LOGINS, &first), (NO_ROOT, &second)] {
+        let playbook = playbook.replace("FIRST", &first.name).replace("SECOND", &second.name);
+        std::fs::write(lab.dir.path().join("play.yml"), playbook).unwrap();
+        let said = lab.ok(["play", "play.yml", "-i", "hosts.ini"]);
+        assert!(said.contains(&format!("told {}", person.name)), "{said}");
+    }
+}

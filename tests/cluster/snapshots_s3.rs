@@ -1,0 +1,231 @@
+//! Copies of snapshots in a real S3 server, and what happens when it refuses, hangs, or is cut off.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crate::support::Lab;
+use crate::support::bucket::{MockS3, Quirks};
+use crate::support::s3::{MINIO_KEYS, Minio, S3};
+use crate::support::seed::Random;
+use crate::support::subnet;
+use k3sup_rs::cluster::snapshots::SnapshotView;
+use k3sup_rs::node::config::S3Config;
+use k3sup_rs::node::snapshots::s3::{Bucket, S3Error};
+use k3sup_rs::node::wire::Sent;
+use k3sup_rs::secret::Secret;
+
+fn config(endpoint: &str, timeout: Duration) -> S3Config {
+    S3Config {
+        endpoint: endpoint.to_owned(),
+        bucket: "backups".to_owned(),
+        folder: "lab".to_owned(),
+        access_key: "key".to_owned(),
+        secret_key: Sent(Secret::new("hunter2")),
+        insecure: true,
+        timeout,
+        ..S3Config::default()
+    }
+}
+
+/// A file of `bytes` bytes that no compression shortens, as a snapshot's view.
+fn file(dir: &Path, bytes: usize) -> (std::path::PathBuf, SnapshotView) {
+    let path = dir.join("etcd-snapshot-s1-7");
+    let mut random = Random::new();
+    let content: Vec<u8> = (0..bytes).map(|_| random.next().to_le_bytes()[0]).collect();
+    std::fs::write(&path, content).unwrap();
+    let name = "etcd-snapshot-s1-7".to_owned();
+    let view = SnapshotView { name, bytes: bytes as u64, revision: 7, ..SnapshotView::default() };
+    (path, view)
+}
+
+/// Leads to `to` until `bytes` went there, and closes everything from then on.
+fn cut_after(address: &str, to: String, bytes: usize) -> String {
+    let listener = TcpListener::bind(format!("{address}:0")).unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let left = Arc::new(AtomicUsize::new(bytes));
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let (left, to) = (left.clone(), to.clone());
+            std::thread::spawn(move || carry(client, &to, &left));
+        }
+    });
+    endpoint
+}
+
+fn carry(mut client: TcpStream, to: &str, left: &AtomicUsize) {
+    let Ok(mut server) = TcpStream::connect(to) else { return };
+    let (mut back, mut answers) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+    std::thread::spawn(move || std::io::copy(&mut answers, &mut back));
+    let mut chunk = vec![0; 64 * 1024];
+    while let Ok(read @ 1..) = client.read(&mut chunk) {
+        let before = left.load(Ordering::SeqCst);
+        left.store(before.saturating_sub(read), Ordering::SeqCst);
+        if before <= read || server.write_all(&chunk[..read]).is_err() {
+            break;
+        }
+    }
+    let _ = client.shutdown(std::net::Shutdown::Both);
+    let _ = server.shutdown(std::net::Shutdown::Both);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs moto: run `cargo xtask test`"]
+async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
+    let s3 = S3::start();
+    let home = tempfile::tempdir().unwrap();
+    // Three parts: the cut is in the second.
+    let (path, view) = file(home.path(), 20 * 1024 * 1024);
+    let before = std::fs::read(&path).unwrap();
+    let through = cut_after(&subnet::address(), s3.endpoint(), 12 * 1024 * 1024);
+    let cut = Bucket::open(&config(&through, Duration::from_secs(120))).unwrap();
+    let error = cut.upload(&path, &view).await.unwrap_err();
+    assert!(!error.to_string().contains("hunter2"), "{error}");
+    assert_eq!(s3.objects(), Vec::<String>::new());
+    assert!(std::fs::read(&path).unwrap() == before);
+
+    let direct = Bucket::open(&config(&s3.endpoint(), Duration::from_secs(120))).unwrap();
+    direct.upload(&path, &view).await.unwrap();
+    let listed = direct.list().await.unwrap();
+    assert_eq!(listed.len(), 1, "{listed:?}");
+    assert_eq!((listed[0].bytes, listed[0].revision), (view.bytes, 7));
+    let fetched = home.path().join("fetched");
+    direct.download(&view.name, &fetched).await.unwrap();
+    assert!(std::fs::read(&fetched).unwrap() == before);
+    assert!(direct.download(&view.name, &fetched).await.is_err(), "never overwrites");
+    let missing = direct.download("etcd-snapshot-s1-8", &home.path().join("x")).await.unwrap_err();
+    assert!(matches!(missing, S3Error::Missing { .. }), "{missing}");
+    assert!(!home.path().join("x").exists());
+    direct.remove(&view.name).await.unwrap();
+    direct.remove(&view.name).await.unwrap();
+    assert_eq!(s3.objects(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs moto: run `cargo xtask test`"]
+async fn wrong_keys_are_said_to_be_wrong() {
+    let s3 = S3::start_rejecting_keys();
+    let home = tempfile::tempdir().unwrap();
+    let (path, view) = file(home.path(), 1000);
+    let bucket = Bucket::open(&config(&s3.endpoint(), Duration::from_secs(120))).unwrap();
+    let error = bucket.upload(&path, &view).await.unwrap_err();
+    assert!(matches!(error, S3Error::Denied { .. }), "{error}");
+    assert!(!error.to_string().contains("hunter2"), "{error}");
+    let error = bucket.list().await.unwrap_err();
+    assert!(matches!(error, S3Error::Denied { .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_never_answers_is_given_up() {
+    let listener = TcpListener::bind((subnet::address(), 0)).unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let home = tempfile::tempdir().unwrap();
+    let (path, view) = file(home.path(), 1000);
+    let bucket = Bucket::open(&config(&endpoint, Duration::from_secs(1))).unwrap();
+    let error = bucket.upload(&path, &view).await.unwrap_err();
+    assert!(matches!(error, S3Error::Timeout { .. }), "{error}");
+    drop(listener);
+}
+
+/// Stores, lists, fetches and removes a snapshot of `bytes` bytes.
+async fn round(config: &S3Config, bytes: usize) {
+    let home = tempfile::tempdir().unwrap();
+    let (path, view) = file(home.path(), bytes);
+    let bucket = Bucket::open(config).unwrap();
+    bucket.upload(&path, &view).await.unwrap();
+    let listed = bucket.list().await.unwrap();
+    assert_eq!(listed.len(), 1, "{listed:?}");
+    assert_eq!((listed[0].bytes, listed[0].revision), (view.bytes, 7));
+    let fetched = home.path().join("fetched");
+    bucket.download(&view.name, &fetched).await.unwrap();
+    assert!(std::fs::read(&fetched).unwrap() == std::fs::read(&path).unwrap());
+    bucket.remove(&view.name).await.unwrap();
+    assert_eq!(bucket.list().await.unwrap().len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
+    let plain = Quirks::default();
+    for (service, quirks) in [
+        ("Amazon with Object Lock", Quirks { locked: true, ..plain }),
+        ("Google", Quirks { single: true, ..plain }),
+        ("Backblaze with Object Lock", Quirks { locked: true, old: true, ..plain }),
+    ] {
+        eprintln!("{service}");
+        let running = MockS3::start(quirks);
+        // One request, and parts.
+        for bytes in [1000, 9 * 1024 * 1024] {
+            round(&config(&running.endpoint, Duration::from_secs(60)), bytes).await;
+        }
+        assert_eq!((running.objects(), running.unfinished()), (Vec::new(), 0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parts_do_not_stay_when_the_time_is_over() {
+    let stuck = MockS3::start(Quirks { stuck: true, ..Quirks::default() });
+    let home = tempfile::tempdir().unwrap();
+    let (path, view) = file(home.path(), 9 * 1024 * 1024);
+    let bucket = Bucket::open(&config(&stuck.endpoint, Duration::from_secs(2))).unwrap();
+    let error = bucket.upload(&path, &view).await.unwrap_err();
+    assert!(matches!(error, S3Error::Timeout { .. }), "{error}");
+    assert_eq!(stuck.unfinished(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_nobody_answers_is_sent_again() {
+    let deaf = MockS3::start(Quirks { silent: 1, ..Quirks::default() });
+    round(&config(&deaf.endpoint, Duration::from_secs(8)), 1000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bucket_of_another_region_is_named_with_it() {
+    let quirks = Quirks { region: Some("eu-central-1"), ..Quirks::default() };
+    let far = MockS3::start(quirks);
+    let bucket = Bucket::open(&config(&far.endpoint, Duration::from_secs(20))).unwrap();
+    let error = bucket.list().await.unwrap_err().to_string();
+    let said = "the bucket is in the region eu-central-1, not in us-east-1 (etcd-s3-region)";
+    assert!(error.contains(said), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MinIO: run `cargo xtask test`"]
+async fn a_minio_at_home_is_believed_by_its_own_certificate() {
+    let home = tempfile::tempdir().unwrap();
+    let minio = Minio::start(home.path());
+    let settings = S3Config {
+        insecure: false,
+        endpoint_ca: minio.certificate.to_string_lossy().into_owned(),
+        access_key: MINIO_KEYS.0.to_owned(),
+        secret_key: Sent(Secret::new(MINIO_KEYS.1)),
+        ..config(&minio.endpoint, Duration::from_secs(60))
+    };
+    // Its objects are locked: they are hidden, and stay for a day.
+    round(&settings, 9 * 1024 * 1024).await;
+    let stranger =
+        S3Config { endpoint_ca: String::new(), timeout: Duration::from_secs(3), ..settings };
+    let error = Bucket::open(&stranger).unwrap().list().await.unwrap_err();
+    assert!(!matches!(error, S3Error::Denied { .. }), "{error}");
+}
+
+#[test]
+fn the_proxy_of_the_environment_leads_to_s3() {
+    let proxy = MockS3::start(Quirks::default());
+    let lab = Lab::new(1, 0);
+    lab.add_vars(
+        "    snapshot: { s3: { endpoint: 'http://s3.behind-a-proxy.invalid', bucket: b, access_key: k, secret_key: s } }\n",
+    );
+    let listed = |proxy: &str| {
+        let mut command = lab.command(["snapshot", "ls", "-i", lab.inventory_path()]);
+        command.env("http_proxy", proxy).output().unwrap()
+    };
+    let output = listed(&format!("http://{}", proxy.endpoint));
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!said.contains("S3 cannot"), "{said}");
+    let output = listed(&format!("http://{}:1", subnet::address()));
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("S3 cannot list"), "{said}");
+}

@@ -1,0 +1,203 @@
+//! The life of a K3s cluster on lab hosts, with the script of `tests/k3s` in K3s's place: restart,
+//! upgrade, replace, remove.
+
+use std::path::{Path, PathBuf};
+
+use crate::support::k3s::{Release, fake, lab, state};
+use crate::support::{Lab, shown, wait_for};
+use serde_json::Value as Json;
+
+/// The script as another version of K3s.
+fn release(lab: &Lab, version: &str) -> PathBuf {
+    Release::of(version).write(&lab.dir.path().join(format!("k3s-{version}"))).into()
+}
+
+/// The only cluster that was ever founded, as the script keeps it.
+fn cluster(lab: &Lab) -> Json {
+    let state = state(lab);
+    assert_eq!(state["founded"], 1, "{state:#}");
+    state["clusters"].as_object().unwrap().values().next().unwrap().clone()
+}
+
+/// Waits for `servers` members and `nodes` ready nodes; gives the nodes' versions.
+#[track_caller]
+fn versions(lab: &Lab, servers: usize, nodes: usize) -> Vec<String> {
+    wait_for("members and ready nodes", || {
+        let status = lab.status()?;
+        let seen = status["nodes"].as_array()?;
+        let right = status["members"].as_array()?.len() == servers
+            && seen.len() == nodes
+            && seen.iter().all(|node| node["ready"] == true);
+        let version = |node: &Json| node["version"].as_str().unwrap_or_default().to_owned();
+        right.then(|| seen.iter().map(version).collect())
+    })
+}
+
+#[track_caller]
+fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
+    let again = lab.up(&[]);
+    assert_eq!(again.matches("changed=0").count(), hosts, "{again}");
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
+    let setting = "    snapshot: {monitor: {image: registry.example.com/busybox}}\n";
+    let lab = lab(2, 0, setting);
+    let manifest = |server: &str| {
+        let name = "var/lib/rancher/k3s/server/manifests/k3sup-snapshot-monitor.yaml";
+        lab.host_dir(server).join(name)
+    };
+    lab.up(&[]);
+    let text = std::fs::read_to_string(manifest("server1")).unwrap();
+    assert_eq!(text.matches("kind: CronJob").count(), 2, "{text}");
+    assert!(text.contains("registry.example.com/busybox"), "{text}");
+    // Whichever server leads, K3s applies the same.
+    assert_eq!(text, std::fs::read_to_string(manifest("server2")).unwrap());
+    let printed = lab.ok(["render", "snapshot-monitor", "-i", lab.inventory_path()]);
+    assert_eq!(printed.matches("kind: CronJob").count(), 2, "{printed}");
+    assert_up_changes_nothing(&lab, 2);
+    assert!(cluster(&lab)["deleted"].is_null());
+
+    lab.replace_in_inventory(setting, "    snapshot: {}\n");
+    lab.up(&[]);
+    assert!(!manifest("server1").exists() && !manifest("server2").exists());
+    let deleted = cluster(&lab)["deleted"].to_string();
+    assert!(deleted.contains("app.kubernetes.io/name=snapshot-monitor"), "{deleted}");
+    assert!(deleted.contains("\"addons.k3s.cattle.io\",\"k3sup-snapshot-monitor\""), "{deleted}");
+    assert_up_changes_nothing(&lab, 2);
+    for (wrong, why) in [
+        ("{monitor: {imag: x}}", "unknown field `imag`"),
+        ("{monitor: true, disabled: true}", "there are no snapshots to watch"),
+        ("{monitor: {schedule: hourly}}", "cron has five fields"),
+        (
+            "{monitor: {schedule: 'TZ=UTC 0 3 * * *'}}",
+            "a job's has no time zone; write `0 3 * * *`",
+        ),
+        ("{schedule: '0 3 * * 7'}", "Sunday is 0 there, not 7; write `0 3 * * 0`"),
+    ] {
+        let wrong = format!("    snapshot: {wrong}\n");
+        lab.replace_in_inventory("    snapshot: {}\n", &wrong);
+        let output = lab.operate(&["up"]);
+        assert_eq!(output.status.code(), Some(5), "{wrong}: {}", shown(&output));
+        assert!(shown(&output).contains(why), "{wrong}: {}", shown(&output));
+        lab.replace_in_inventory(&wrong, "    snapshot: {}\n");
+    }
+}
+
+/// Each node is stopped for it and runs again; a K3s that cannot is not touched.
+fn certificates_are_made_anew(lab: &Lab) {
+    let started = |lab: &Lab| state(lab)["alive"].clone();
+    let before = started(lab);
+    let version = lab.host_dir("server3").join("fake-k3s-version");
+    std::fs::write(&version, "v1.21.2+k3s1").unwrap();
+    let refused = lab.operate(&["certificate", "rotate"]);
+    assert_eq!(refused.status.code(), Some(2), "{}", shown(&refused));
+    assert!(shown(&refused).contains("Nothing was touched"), "{}", shown(&refused));
+    assert_eq!(started(lab), before, "nobody was restarted");
+    std::fs::remove_file(version).unwrap();
+
+    let broken = lab.host_dir("server1").join("fake-k3s-keeps-certificates");
+    std::fs::write(&broken, "").unwrap();
+    let failed = lab.operate(&["certificate", "rotate"]);
+    assert_eq!(failed.status.code(), Some(2), "{}", shown(&failed));
+    versions(lab, 3, 4);
+    std::fs::remove_file(broken).unwrap();
+
+    lab.operate_ok(&["certificate", "rotate"]);
+    versions(lab, 3, 4);
+    let rotated = state(lab)["rotated"].to_string();
+    for host in ["server1", "server2", "server3", "agent1"] {
+        assert!(rotated.contains(host), "{rotated}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
+    let lab = lab(3, 1, "");
+    // K3s called members after their hosts once, and they keep their names.
+    let hostname = lab.host_dir("server2").join("fake-k3s-hostname");
+    std::fs::create_dir_all(lab.host_dir("server2")).unwrap();
+    std::fs::write(hostname, "ip-10-0-0-2").unwrap();
+    lab.up(&[]);
+    versions(&lab, 3, 4);
+    lab.operate_ok(&["restart"]);
+    versions(&lab, 3, 4);
+    assert_up_changes_nothing(&lab, 4);
+    certificates_are_made_anew(&lab);
+
+    let next = release(&lab, "v1.37.0+k3s1");
+    let to = next.to_str().unwrap();
+    let far = release(&lab, "v1.38.0+k3s1");
+    let refused = lab.operate(&["upgrade", "--to", far.to_str().unwrap()]);
+    assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
+    let unknown = lab.operate(&["upgrade", "--to", "newest"]);
+    assert_eq!(unknown.status.code(), Some(5), "{}", shown(&unknown));
+    let said = lab.operate_ok(&["upgrade", "--to", to]);
+    assert!(said.contains("Say so in the inventory, too"), "{said}");
+    assert_eq!(versions(&lab, 3, 4), vec!["v1.37.0+k3s1"; 4]);
+    let state = cluster(&lab);
+    assert_eq!(state["drained"], serde_json::json!(["agent1"]), "servers are not drained");
+    assert_eq!(state["nodes"]["agent1"]["spec"]["unschedulable"], false);
+    let bin = |file: &str| lab.host_dir("server1").join("usr/local/bin").join(file);
+    let same = |file: &str, other: &Path| {
+        assert_eq!(std::fs::read(bin(file)).unwrap(), std::fs::read(other).unwrap(), "{file}");
+    };
+    same("k3s", &next);
+    same("k3s.previous", Path::new(fake()));
+    assert!(!bin("k3s.upgrading").exists());
+    lab.replace_in_inventory(fake(), to);
+    assert_up_changes_nothing(&lab, 4);
+
+    lab.operate_ok(&["replace", "server2"]);
+    versions(&lab, 3, 4);
+    lab.operate_ok(&["replace", "agent1"]);
+    versions(&lab, 3, 4);
+    assert_up_changes_nothing(&lab, 4);
+    lab.operate_ok(&["remove", "agent1"]);
+    versions(&lab, 3, 3);
+    assert_eq!(
+        cluster(&lab)["drained"],
+        serde_json::json!(["agent1", "agent1"]),
+        "its work moves first"
+    );
+    for left in
+        ["usr/local/bin/k3s", "usr/local/bin/k3s.previous", "etc/rancher", "var/lib/rancher"]
+    {
+        assert!(!lab.host_dir("agent1").join(left).exists(), "{left}");
+    }
+    // As it was told; else the next verb brings it back.
+    let agents =
+        format!("    agents:\n      hosts:\n        agent1: {{ansible_host: {}.21}}\n", lab.net);
+    lab.replace_in_inventory(&agents, "");
+    lab.lab("kill", "server3");
+    let said = lab.operate_ok(&["remove", "server3"]);
+    assert!(said.contains("server3: {ansible_host"), "{said}");
+    versions(&lab, 2, 2);
+    let state = cluster(&lab);
+    assert!(state["nodes"]["server3"].is_null() && state["passwords"]["server3"].is_null());
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn replace_waits_for_a_server_that_is_restarting() {
+    let lab = lab(3, 0, "");
+    lab.up(&[]);
+    // The second server is dead and the first is down for a moment: the third has no quorum.
+    lab.lab("kill", "server2");
+    lab.lab("kill", "server1");
+    let address = format!("{}.33", lab.net);
+    let mut command = lab.command(lab.args("replace", &["server2", "--with", &address]));
+    let log = lab.dir.path().join("replace.out");
+    let file = std::fs::File::create(&log).unwrap();
+    let mut replace = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
+    let said = || std::fs::read_to_string(&log).unwrap();
+    wait_for("replace to wait or to end", || {
+        (said().contains("may be restarting") || replace.try_wait().unwrap().is_some())
+            .then_some(())
+    });
+    lab.lab("start", "server1");
+    assert!(replace.wait().unwrap().success(), "{}", said());
+    assert!(!said().contains("recover"), "{}", said());
+}

@@ -1,0 +1,172 @@
+//! What a failed `upgrade` or `reboot` of K3s leaves behind, and what `upgrade` does before it
+//! replaces a binary. On lab hosts, with the fake K3s.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value as Json, json};
+
+use crate::support::Lab;
+use crate::support::k3s::{Release, VERSION, fake, lab, state};
+
+const NEXT: &str = "v1.36.4+k3s1";
+
+fn release(lab: &Lab, version: &str, broken: bool) -> String {
+    let path = lab.dir.path().join(format!("k3s-{version}-{broken}"));
+    Release { broken, ..Release::of(version) }.write(&path)
+}
+
+fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
+    lab.host_dir(host).join(format!("usr/local/bin/k3s{suffix}"))
+}
+
+fn cluster(lab: &Lab) -> Json {
+    state(lab)["clusters"].as_object().unwrap().values().next().unwrap().clone()
+}
+
+#[track_caller]
+fn assert_runs(lab: &Lab, host: &str, file: &str, version: &str) {
+    let text = |path: &Path| std::fs::read_to_string(path).unwrap();
+    assert_eq!(text(&binary(lab, host, "")), text(Path::new(file)), "{host}");
+    assert_eq!(cluster(lab)["nodes"][host]["status"]["nodeInfo"]["kubeletVersion"], version);
+    assert!(!binary(lab, host, ".upgrading").exists(), "{host}");
+}
+
+/// Cordons a node as an operator would.
+fn cordon(lab: &Lab, node: &str) {
+    let root = lab.host_dir("server1");
+    let status = std::process::Command::new(binary(lab, "server1", ""))
+        .args(["kubectl", "--cache-dir=/dev/null", "--kubeconfig"])
+        .arg(root.join("etc/rancher/k3s/k3s.yaml"))
+        .args(["cordon", node])
+        .env("K3SUP_LAB_ROOT", root)
+        .output()
+        .unwrap()
+        .status;
+    assert!(status.success());
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_refused_drain_leaves_the_agent_as_it_was() {
+    let lab = lab(1, 1, "");
+    lab.up(&[]);
+    // An earlier upgrade left this binary.
+    Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
+    let next = release(&lab, NEXT, false);
+    let process = state(&lab)["alive"]["agent1"].clone();
+    let refused = |verb: &str, more: &[&str], reason: &str, cordoned: Json| {
+        let said = lab.refused(verb, more, 2);
+        assert!(said.contains("the step \"Drain the node\" failed on agent1"), "{said}");
+        assert!(said.contains(reason) && !said.contains("does not come up"), "{said}");
+        assert_runs(&lab, "agent1", fake(), VERSION);
+        assert_eq!(state(&lab)["alive"]["agent1"], process, "it was restarted");
+        assert_eq!(cluster(&lab)["cordoned"], cordoned);
+    };
+    let budget = lab.host_dir("agent1").join("fake-k3s-disruption-budget");
+    std::fs::write(&budget, "").unwrap();
+    refused("upgrade", &["--to", &next], "disruption budget", json!([]));
+    refused("reboot", &["--all", "--limit", "agent1"], "disruption budget", json!([]));
+
+    let bare_pod = lab.host_dir("agent1").join("fake-k3s-bare-pod");
+    std::fs::rename(budget, &bare_pod).unwrap();
+    cordon(&lab, "agent1");
+    refused("upgrade", &["--to", &next], "cannot delete Pods", json!(["agent1"]));
+
+    std::fs::remove_file(bare_pod).unwrap();
+    lab.operate_ok(&["upgrade", "--to", &next]);
+    lab.operate_ok(&["reboot", "--all", "--limit", "agent1"]);
+    assert_runs(&lab, "agent1", &next, NEXT);
+    assert_eq!(cluster(&lab)["cordoned"], json!(["agent1"]), "the operator's cordon stays");
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
+    let lab = lab(1, 1, "");
+    lab.up(&[]);
+    let upgrade_agent = |to: &str| {
+        lab.refused("upgrade", &["--limit", "agent1", "--to", to, "-e", "k3s_start_timeout=3"], 2)
+    };
+    Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
+    let invalid = lab.dir.path().join("invalid");
+    std::fs::write(&invalid, format!("#!/bin/sh\n# {VERSION}\nexit 1\n")).unwrap();
+    let said = upgrade_agent(invalid.to_str().unwrap());
+    assert!(said.contains("the step \"Copy the new K3s\" failed on agent1"), "{said}");
+    assert_runs(&lab, "agent1", fake(), VERSION);
+    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+
+    // A killed upgrade left these and its cordon, and `up` has brought the node back since.
+    Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
+    std::fs::write(binary(&lab, "agent1", ".upgrading"), "").unwrap();
+    let record = lab.host_dir("agent1").join("var/lib/rancher/k3s/agent/k3sup-cordoned");
+    std::fs::write(&record, "").unwrap();
+    cordon(&lab, "agent1");
+    let said = upgrade_agent(&release(&lab, VERSION, true));
+    assert!(said.contains("(the step \"Restart\" failed); it runs the previous one"), "{said}");
+    assert_runs(&lab, "agent1", fake(), VERSION);
+    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+    assert!(!record.exists());
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
+    // A quarter of eight agents is a batch of two.
+    let lab = lab(1, 8, "");
+    lab.up(&[]);
+    std::fs::write(lab.host_dir("agent1").join("fake-k3s-bare-pod"), "").unwrap();
+    let next = release(&lab, NEXT, false);
+    lab.refused("upgrade", &["--to", &next], 2);
+    assert_runs(&lab, "agent1", fake(), VERSION);
+    assert_runs(&lab, "agent2", &next, NEXT);
+    assert_runs(&lab, "agent3", fake(), VERSION);
+    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn air_gap_images_reach_all_nodes_before_the_first_restart() {
+    let lab = lab(1, 1, "");
+    let archive = lab.dir.path().join("images.tar");
+    std::fs::write(&archive, "old images").unwrap();
+    lab.add_vars(&format!("    k3s_airgap_images: {}\n", archive.display()));
+    lab.up(&[]);
+    std::fs::write(&archive, "new images").unwrap();
+    // The run ends at the first server.
+    let broken = release(&lab, NEXT, true);
+    let said = lab.refused("upgrade", &["--to", &broken, "-e", "k3s_start_timeout=3"], 2);
+    assert!(said.contains("-e k3s_airgap_images=FILE"), "{said}");
+    for host in ["server1", "agent1"] {
+        let copy = lab.host_dir(host).join("var/lib/rancher/k3s/agent/images/images.tar");
+        assert_eq!(std::fs::read_to_string(copy).unwrap(), "new images", "{host}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_cgroup_v1_host_gets_1_35_only_if_its_kubelet_accepts_that() {
+    let lab = lab(1, 1, "");
+    let old = release(&lab, "v1.34.9+k3s1", false);
+    lab.replace_in_inventory(fake(), &old);
+    lab.up(&[]);
+    let proc = lab.host_dir("agent1").join("proc");
+    std::fs::create_dir_all(&proc).unwrap();
+    std::fs::write(proc.join("cgroups"), "memory\t4\t95\t1\n").unwrap();
+    let new = release(&lab, "v1.35.6+k3s1", false);
+    let named = format!("k3s_binary={new}");
+    let refused = |verb: &str| {
+        let said = lab.refused(verb, &["-e", &named], 6);
+        assert!(said.contains("error: agent1: the kubelet of K3s 1.35"), "{said}");
+        assert_runs(&lab, "server1", &old, "v1.34.9+k3s1");
+    };
+    refused("upgrade");
+    refused("up");
+
+    // `up` applies the inventory's settings, and `upgrade` does not.
+    lab.add_vars("    config: {kubelet-arg: [fail-cgroupv1=false]}\n");
+    lab.refused("up", &["--check", "-e", &named], 7);
+    refused("upgrade");
+    lab.up(&[]);
+    lab.operate_ok(&["upgrade", "--to", &new]);
+    assert_runs(&lab, "agent1", &new, "v1.35.6+k3s1");
+}
