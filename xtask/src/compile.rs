@@ -1,0 +1,114 @@
+//! Compiles the workspace and records the artifacts, so that later steps can reuse them.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use jzon::JsonValue;
+use xshell::{Shell, cmd};
+
+use crate::workspace::text;
+
+/// The JSON messages of one Cargo invocation.
+pub(crate) struct Compilation {
+    messages: Vec<JsonValue>,
+}
+
+impl Compilation {
+    /// Type-checks the libraries, which is enough for rustdoc.
+    pub(crate) fn check_libraries(sh: &Shell) -> Result<Self> {
+        Self::run(sh, &["check", "--lib"])
+    }
+
+    /// Builds the libraries, binaries, tests, examples and benchmarks.
+    pub(crate) fn build_all_targets(sh: &Shell) -> Result<Self> {
+        Self::run(sh, &["build", "--all-targets"])
+    }
+
+    fn run(sh: &Shell, args: &[&str]) -> Result<Self> {
+        // Building xtask here would replace the running executable.
+        let cargo =
+            cmd!(sh, "cargo {args...} --workspace --exclude xtask --locked --message-format json");
+        eprintln!("$ {cargo}");
+        let mut child = Command::from(cargo).stdout(Stdio::piped()).spawn()?;
+        let mut messages = Vec::new();
+        for line in BufReader::new(child.stdout.take().context("cargo has no stdout")?).lines() {
+            let line = line?;
+            // Procedural macros may print to the same stream.
+            let Ok(message) = jzon::parse(&line) else {
+                eprintln!("{line}");
+                continue;
+            };
+            eprint!("{}", text(&message["message"]["rendered"]));
+            messages.push(message);
+        }
+        ensure!(child.wait()?.success(), "the workspace does not compile");
+        Ok(Self { messages })
+    }
+
+    /// Returns the number of compiler warnings.
+    pub(crate) fn warning_count(&self) -> usize {
+        self.messages.iter().filter(|message| message["message"]["level"] == "warning").count()
+    }
+
+    /// Returns the compiled library of a package. There are several if build scripts or macros use
+    /// the package with other features, and none if it has no library.
+    pub(crate) fn libraries(&self, package_id: &JsonValue) -> Vec<Library<'_>> {
+        self.messages_about(package_id, "compiler-artifact")
+            .filter(|artifact| artifact["profile"]["test"] == false)
+            .filter_map(Library::from_artifact)
+            .collect()
+    }
+
+    /// Returns the output of a package's build script, if it has one.
+    pub(crate) fn build_script(&self, package_id: &JsonValue) -> Option<&JsonValue> {
+        self.messages_about(package_id, "build-script-executed").next()
+    }
+
+    fn messages_about(
+        &self,
+        package_id: &JsonValue,
+        reason: &str,
+    ) -> impl Iterator<Item = &JsonValue> + use<'_> {
+        let (package_id, reason) = (package_id.clone(), JsonValue::from(reason));
+        self.messages.iter().filter(move |m| m["reason"] == reason && m["package_id"] == package_id)
+    }
+}
+
+/// A compiled library or procedural macro.
+pub(crate) struct Library<'a> {
+    /// Cargo's `compiler-artifact` message.
+    pub(crate) artifact: &'a JsonValue,
+    /// The file that `--extern` takes, in Cargo's `deps` directory.
+    pub(crate) path: &'a Path,
+}
+
+impl<'a> Library<'a> {
+    fn from_artifact(artifact: &'a JsonValue) -> Option<Self> {
+        let kinds = &artifact["target"]["kind"];
+        let extension = if kinds.contains("proc-macro") {
+            std::env::consts::DLL_EXTENSION
+        } else if kinds.contains("lib") || kinds.contains("rlib") {
+            "rmeta"
+        } else {
+            return None;
+        };
+        let files = || artifact["filenames"].members().map(|file| Path::new(text(file)));
+        let find =
+            |wanted: &str| files().find(|file| file.extension().is_some_and(|e| e == wanted));
+        // A library that is also a `cdylib` has no separate metadata file.
+        Some(Self { artifact, path: find(extension).or_else(|| find("rlib"))? })
+    }
+
+    /// Returns the crate name, with underscores.
+    pub(crate) fn name(&self) -> &'a str {
+        text(&self.artifact["target"]["name"])
+    }
+
+    /// Returns the crate name and hash that identify this build, such as `bytes-0a1b2c3d`.
+    pub(crate) fn unit_name(&self) -> String {
+        let stem = self.path.file_stem().unwrap_or_default().to_string_lossy();
+        stem.strip_prefix("lib").unwrap_or(&stem).to_owned()
+    }
+}

@@ -1,0 +1,55 @@
+//! Development tasks, run as `cargo xtask <command>`. CONTRIBUTING.md describes their use.
+
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
+
+mod api;
+mod compile;
+mod flags;
+mod rustdoc;
+mod workspace;
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, Result};
+
+use crate::compile::Compilation;
+use crate::flags::{Xtask, XtaskCmd};
+
+fn main() -> ExitCode {
+    match restart_without_package_variables().and_then(|()| run(Xtask::from_env_or_exit())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(flags: Xtask) -> Result<()> {
+    let sh = &workspace::shell()?;
+    match flags.subcommand {
+        XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
+        XtaskCmd::Api(_) => api::check(sh, &Compilation::check_libraries(sh)?),
+    }
+}
+
+/// Restarts this process without the variables with which `cargo run` describes the xtask package.
+///
+/// The build script of `ring` watches them. If a nested Cargo inherited them, it would recompile
+/// `ring` and all its dependents after every plain `cargo build`, and vice versa.
+fn restart_without_package_variables() -> Result<()> {
+    let inherited: Vec<_> = env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
+        .collect();
+    if inherited.is_empty() {
+        return Ok(());
+    }
+    let mut command = Command::new(env::current_exe()?);
+    for name in inherited {
+        command.env_remove(name);
+    }
+    Err(command.args(env::args_os().skip(1)).exec()).context("cannot restart xtask")
+}
