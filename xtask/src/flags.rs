@@ -2,13 +2,84 @@
 
 #![allow(unreachable_pub, reason = "xflags generates public types")]
 
+use std::ffi::OsString;
+
 xflags::xflags! {
     /// Development tasks of k3sup-rs.
     cmd xtask {
+        /// Run rustfmt and Clippy.
+        cmd check {}
+
+        /// Install the test tools and run all tests. Needs root.
+        cmd test {}
+
+        /// Run everything that CI runs. Needs root.
+        cmd ci {}
+
         /// Lint the doc comments, and check that no path of xtask/api-baseline.txt is lost.
         cmd api {
             /// Print all public paths instead, in the format of the baseline.
             optional --list
+        }
+
+        /// Check the dependencies' licences, sources and bans with cargo-deny.
+        cmd deny {}
+
+        /// Install test tools and print their locations.
+        cmd tools {
+            /// Default: all. One of etcd-tools, s3, ssh-tools, trouble-tools, balancers, clients,
+            /// patroni, ansible, hosts, etcd-client.
+            repeated name: String
+        }
+
+        /// Build a root file system for test hosts with more packages, and print its path.
+        cmd host-image {
+            /// The directory in target/, such as k3s-hosts.
+            required name: String
+            /// Additional Debian packages.
+            repeated package: String
+        }
+
+        /// Install an optimised build into target/installed, and print its path.
+        cmd install {}
+
+        /// Build, check and package the static binaries in target/dist.
+        cmd dist {
+            /// As `uname -m` prints it. Default: x86_64 and aarch64.
+            repeated arch: String
+            /// Skip optimisation and most compression.
+            optional --quick
+        }
+
+        /// Start the binaries of target/dist in an empty root directory, and time them.
+        cmd dist-check {
+            /// Default: x86_64 and aarch64.
+            repeated arch: String
+        }
+
+        /// Package the binaries of target/dist again.
+        cmd package {
+            /// Default: x86_64 and aarch64.
+            repeated arch: String
+            /// Skip most compression.
+            optional --quick
+        }
+
+        /// Install each package of target/dist and start a lab with it. Needs root.
+        cmd try-packages {
+            /// Also try the result of `cargo xtask install`.
+            optional --cargo-install
+        }
+
+        /// Check that the archives for crates.io contain every compiled file.
+        cmd crates {}
+
+        /// Run cargo-zigbuild for another target.
+        cmd cross {
+            /// A target triple, such as aarch64-apple-darwin.
+            required target: String
+            /// The subcommand, such as check. Put `--` before flags.
+            repeated args: OsString
         }
     }
 }

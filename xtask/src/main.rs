@@ -1,11 +1,21 @@
 //! Development tasks, run as `cargo xtask <command>`. CONTRIBUTING.md describes their use.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
+#![expect(clippy::indexing_slicing, reason = "indexing a JSON value yields null for a missing key")]
 
 mod api;
+mod check;
+mod ci;
 mod compile;
+mod crates;
+mod cross;
+mod dist;
 mod flags;
+mod install;
+mod process;
 mod rustdoc;
+mod test;
+mod tools;
 mod workspace;
 
 use std::env;
@@ -15,6 +25,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 
 use crate::compile::Compilation;
+use crate::dist::Binaries;
 use crate::flags::{Xtask, XtaskCmd};
 
 fn main() -> ExitCode {
@@ -30,8 +41,26 @@ fn main() -> ExitCode {
 fn run(flags: Xtask) -> Result<()> {
     let sh = &workspace::shell()?;
     match flags.subcommand {
+        XtaskCmd::Check(_) => check::run(sh),
+        XtaskCmd::Test(_) => test::install_tools_and_run(sh),
+        XtaskCmd::Ci(_) => ci::run(sh),
         XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
         XtaskCmd::Api(_) => api::check(sh, &Compilation::check_libraries(sh)?),
+        XtaskCmd::Deny(_) => check::dependencies(sh),
+        XtaskCmd::Tools(args) => tools::install(sh, &args.name),
+        XtaskCmd::HostImage(args) => tools::host_image::install(sh, &args.name, &args.package)
+            .map(|image| println!("{}", image.display())),
+        XtaskCmd::Install(_) => install::run(sh),
+        XtaskCmd::Dist(args) => dist::run(sh, &args.arch, args.quick),
+        XtaskCmd::DistCheck(args) => {
+            dist::binary_check::run(sh, &Binaries::select(sh, &args.arch)?, false)
+        }
+        XtaskCmd::Package(args) => {
+            dist::package(sh, &Binaries::select(sh, &args.arch)?, args.quick)
+        }
+        XtaskCmd::TryPackages(args) => dist::smoke_test::run(sh, args.cargo_install),
+        XtaskCmd::Crates(_) => crates::check(sh, &Compilation::check_libraries(sh)?),
+        XtaskCmd::Cross(args) => cross::run(sh, &args.target, &args.args),
     }
 }
 

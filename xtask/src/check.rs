@@ -1,0 +1,25 @@
+//! Static checks: formatting, Clippy, and the dependency policy of `deny.toml`.
+
+use anyhow::Result;
+use xshell::{Shell, cmd};
+
+use crate::tools;
+
+/// Runs rustfmt and Clippy on all code.
+pub(crate) fn run(sh: &Shell) -> Result<()> {
+    formatting(sh)?;
+    Ok(cmd!(sh, "cargo clippy --workspace --all-targets --locked -- --deny warnings").run()?)
+}
+
+/// Fails if rustfmt would change a file.
+pub(crate) fn formatting(sh: &Shell) -> Result<()> {
+    Ok(cmd!(sh, "cargo fmt --all --check").run()?)
+}
+
+/// Checks banned crates, licences and sources.
+///
+/// Advisories are left out: a newly published one would fail CI for an unrelated change.
+pub(crate) fn dependencies(sh: &Shell) -> Result<()> {
+    let cargo_deny = tools::cargo_deny(sh)?;
+    Ok(cmd!(sh, "{cargo_deny} --workspace --locked check bans licenses sources").run()?)
+}

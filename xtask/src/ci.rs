@@ -1,0 +1,65 @@
+//! The CI pipeline.
+//!
+//! On two cores CI is limited by CPU time. The pipeline therefore runs work that waits (downloads,
+//! tests) concurrently with work that computes, and reuses one build for Clippy, rustdoc and tests.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use xshell::{Shell, cmd};
+
+use crate::compile::Compilation;
+use crate::process::{self, Job, step};
+use crate::{api, check, crates, dist, install, test, tools, workspace};
+
+/// Runs every check and test.
+pub(crate) fn run(sh: &Shell) -> Result<()> {
+    ensure!(process::is_root(sh)?, "CI needs root, to install packages and to boot test hosts");
+    sh.set_var("CARGO_TARGET_DIR", workspace::target_dir(sh, "")?);
+    if sh.var_os("CARGO_INCREMENTAL").is_none() {
+        sh.set_var("CARGO_INCREMENTAL", "0");
+    }
+    step("formatting", || check::formatting(sh))?;
+
+    let xtask = std::env::current_exe()?;
+    let cargo_install = Job::spawn(sh, "install", cmd!(sh, "{xtask} install"))?;
+    // These two run before the `tools` job, with which they would compete for the package managers.
+    step("dependency policy", || check::dependencies(sh))?;
+    step("packaging tools", || tools::packaging_tools(sh))?;
+    let test_tools = Job::spawn(sh, "tools", cmd!(sh, "{xtask} tools"))?;
+    // Only the last step needs the packages, so they are built with the CPU time that is left over.
+    let packages = Job::spawn(sh, "dist", cmd!(sh, "nice -n 19 {xtask} dist --quick"))?;
+
+    // Tests read this variable when they are compiled.
+    sh.set_var("K3SUP_TEST_PROGRAM", install::program(sh)?);
+    let compilation = step("build and Clippy", || build_with_clippy(sh))?;
+    step("xtask", || check_xtask(sh))?;
+    step("docs and public API", || api::check(sh, &compilation))?;
+    step("crate archives", || crates::check(sh, &compilation))?;
+    step("test tools", || test_tools.wait())?;
+    step("cargo install", || cargo_install.wait())?;
+    process::all_succeeded([
+        test::run(sh),
+        step("packages", || packages.wait())
+            .and_then(|()| step("installation methods", || dist::smoke_test::run(sh, true))),
+    ])
+}
+
+/// Builds all targets with Clippy as the compiler of the workspace's crates.
+///
+/// `cargo clippy` would check all dependencies a second time. The wrapper stays set, because
+/// `cargo test` would otherwise compile the workspace again.
+fn build_with_clippy(sh: &Shell) -> Result<Compilation> {
+    let sysroot = cmd!(sh, "rustc --print sysroot").read()?;
+    sh.set_var("RUSTC_WORKSPACE_WRAPPER", Path::new(&sysroot).join("bin/clippy-driver"));
+    let compilation = Compilation::build_all_targets(sh)?;
+    let warnings = compilation.warning_count();
+    ensure!(warnings == 0, "the build produced {warnings} warnings");
+    Ok(compilation)
+}
+
+/// Lints and tests this crate, which the main build leaves out.
+fn check_xtask(sh: &Shell) -> Result<()> {
+    cmd!(sh, "cargo clippy --package xtask --all-targets --locked -- --deny warnings").run()?;
+    Ok(cmd!(sh, "cargo test --package xtask --locked").run()?)
+}

@@ -1,0 +1,113 @@
+//! Builds the release in `target/dist`: static binaries, their packages, and `SHA256SUMS`.
+
+pub(crate) mod binary_check;
+mod contents;
+mod deb;
+pub(crate) mod smoke_test;
+mod tarball;
+mod wheel;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use xshell::{Shell, cmd};
+
+use self::contents::Contents;
+use crate::cross;
+use crate::workspace::{self, PRODUCT};
+
+/// The architectures of a release, as `uname -m` names them.
+const DEFAULT_ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
+
+/// The small program that runs playbooks on hosts outside a cluster.
+const EXECUTOR: &str = "k3sup-rs-executor";
+
+/// The names under which the program acts as one of etcd's.
+const ETCD_NAMES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
+
+/// The static binaries of one architecture, named as `--bin-dir` expects them.
+pub(crate) struct Binaries {
+    arch: String,
+    program: PathBuf,
+    executor: PathBuf,
+}
+
+impl Binaries {
+    /// Returns the paths in `target/dist` for `architectures`, or for the default ones.
+    pub(crate) fn select(sh: &Shell, architectures: &[String]) -> Result<Vec<Self>> {
+        let dir = output_dir(sh)?;
+        let default = DEFAULT_ARCHITECTURES.map(String::from);
+        let architectures = if architectures.is_empty() { &default } else { architectures };
+        let paths = |arch: &String| Self {
+            arch: arch.clone(),
+            program: dir.join(format!("{PRODUCT}-{arch}")),
+            executor: dir.join(format!("{EXECUTOR}-{arch}")),
+        };
+        Ok(architectures.iter().map(paths).collect())
+    }
+
+    fn target(&self) -> String {
+        format!("{}-unknown-linux-musl", self.arch)
+    }
+
+    fn build(&self, sh: &Shell, quick: bool) -> Result<()> {
+        let (profile, directory) = if quick { ("dev", "debug") } else { ("dist", "dist") };
+        // Symbols would be a third of an unoptimised binary.
+        let _strip = sh.push_env("CARGO_PROFILE_DEV_STRIP", "true");
+        let args = ["zigbuild", "--locked", "--profile", profile, "--package", PRODUCT, "--bins"];
+        cross::run(sh, &self.target(), &args)?;
+        let built = cross::target_dir(sh)?.join(self.target()).join(directory);
+        sh.copy_file(built.join(PRODUCT), &self.program)?;
+        Ok(sh.copy_file(built.join(EXECUTOR), &self.executor)?)
+    }
+
+    /// Copies both binaries into `dir`, without the architecture in their names.
+    fn install(&self, sh: &Shell, dir: &Path) -> Result<()> {
+        for (source, name) in [(&self.program, PRODUCT), (&self.executor, EXECUTOR)] {
+            cmd!(sh, "install -D --mode 0755 {source} {dir}/{name}").quiet().run()?;
+        }
+        Ok(())
+    }
+}
+
+fn output_dir(sh: &Shell) -> Result<PathBuf> {
+    workspace::target_dir(sh, "dist")
+}
+
+/// Builds, checks and packages the binaries. `quick` skips optimisation and most compression.
+pub(crate) fn run(sh: &Shell, architectures: &[String], quick: bool) -> Result<()> {
+    workspace::empty_target_dir(sh, "dist")?;
+    let all = Binaries::select(sh, architectures)?;
+    for binaries in &all {
+        binaries.build(sh, quick)?;
+    }
+    binary_check::run(sh, &all, quick)?;
+    package(sh, &all, quick)
+}
+
+/// Writes a tarball, a Debian package and a wheel for each architecture, and their checksums.
+pub(crate) fn package(sh: &Shell, all: &[Binaries], quick: bool) -> Result<()> {
+    for file in all.iter().flat_map(|binaries| [&binaries.program, &binaries.executor]) {
+        ensure!(file.exists(), "{} does not exist; run `cargo xtask dist`", file.display());
+    }
+    // All three formats take their timestamps from this variable, so packages are reproducible.
+    if sh.var_os("SOURCE_DATE_EPOCH").is_none() {
+        sh.set_var("SOURCE_DATE_EPOCH", cmd!(sh, "git log -1 --format=%ct").read()?);
+    }
+    let out = output_dir(sh)?;
+    let contents = Contents::generate(sh, all)?;
+    for binaries in all {
+        tarball::write(sh, &contents, binaries, &out, quick)?;
+        deb::write(sh, &contents, binaries, &out, quick)?;
+        wheel::write(sh, &contents, binaries, &out)?;
+    }
+    workspace::empty_target_dir(sh, contents::STAGING)?;
+
+    let _in_out = sh.push_dir(&out);
+    sh.remove_path("SHA256SUMS")?;
+    let files = sh.read_dir(&out)?;
+    let names = files.iter().filter_map(|file| file.file_name());
+    let checksums = cmd!(sh, "sha256sum {names...}").read()?;
+    println!("{checksums}");
+    Ok(sh.write_file("SHA256SUMS", checksums + "\n")?)
+}

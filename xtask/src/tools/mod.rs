@@ -1,0 +1,158 @@
+//! Installs the external programs that the tests and the other tasks need.
+//!
+//! Debian packages go onto the system, and everything else into `target/`. Every installer is
+//! idempotent, and returns at once if its tool is present.
+
+mod apt;
+mod cargo;
+pub(crate) mod conda;
+pub(crate) mod etcd;
+mod etcd_client;
+pub(crate) mod host_image;
+pub(crate) mod python;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use xshell::{Shell, cmd};
+
+pub(crate) use self::cargo::{cargo_deb, cargo_deny};
+use crate::process::CmdExt;
+use crate::workspace::target_dir;
+
+/// Installs a tool and returns its location. Programs in `PATH` have none.
+type Installer = fn(&Shell) -> Result<Option<PathBuf>>;
+
+/// The tools of the full test suite.
+const TEST_TOOLS: [(&str, Installer); 10] = [
+    ("etcd-tools", |sh| etcd::install(sh).map(|clients| Some(clients.into()))),
+    ("s3", |sh| s3_servers(sh).map(Some)),
+    ("ssh-tools", |sh| ssh_tools(sh).map(|()| None)),
+    ("trouble-tools", |sh| fault_injection_tools(sh).map(|()| None)),
+    ("balancers", |sh| load_balancers(sh).map(|()| None)),
+    ("clients", |sh| etcd_client_libraries(sh).map(Some)),
+    ("patroni", |sh| patroni(sh).map(Some)),
+    ("ansible", |sh| ansible(sh).map(Some)),
+    ("hosts", |sh| host_image::install_default(sh).map(Some)),
+    ("etcd-client", |sh| etcd_client::install(sh).map(Some)),
+];
+
+/// Installs the named test tools, or all of them, and prints their locations.
+pub(crate) fn install(sh: &Shell, names: &[String]) -> Result<()> {
+    let find = |name: &String| {
+        TEST_TOOLS.into_iter().find(|(known, _)| known == name).with_context(|| {
+            let known = TEST_TOOLS.map(|(known, _)| known).join(", ");
+            format!("unknown tool `{name}`; the tools are {known}")
+        })
+    };
+    let selected = match names {
+        [] => TEST_TOOLS.to_vec(),
+        _ => names.iter().map(find).collect::<Result<_>>()?,
+    };
+    for (name, installer) in selected {
+        if let Some(location) = installer(sh).with_context(|| format!("cannot install {name}"))? {
+            println!("{}", location.display());
+        }
+    }
+    Ok(())
+}
+
+/// Installs cargo-zigbuild, Zig and `wheel`, and returns the directory of their programs.
+pub(crate) fn packaging_tools(sh: &Shell) -> Result<PathBuf> {
+    let requirements = ["cargo-zigbuild==0.24.0", "ziglang==0.17.0", "wheel==0.48.0"];
+    python::venv(sh, &target_dir(sh, "dist-tools")?, &requirements)
+}
+
+/// Installs moto and, if micromamba is available, MinIO. Returns the path of moto's server.
+fn s3_servers(sh: &Shell) -> Result<PathBuf> {
+    let dir = target_dir(sh, "s3")?;
+    let bin = python::venv(sh, &dir, &["moto[server,s3]==5.2.5"])?;
+    if !dir.join("minio/bin/minio").exists() {
+        if conda::is_available() {
+            conda::install(sh, &dir.join("minio"), &["minio-server"])?;
+        } else {
+            eprintln!(
+                "warning: MinIO is not installed, so its tests will fail; \
+                 install micromamba, or set K3SUP_TEST_MINIO"
+            );
+        }
+    }
+    Ok(bin.join("moto_server"))
+}
+
+/// Installs the real OpenSSH, sudo and doas.
+fn ssh_tools(sh: &Shell) -> Result<()> {
+    let programs = [
+        ("/usr/sbin/sshd", "openssh-server"),
+        ("ssh", "openssh-client"),
+        ("sudo", "sudo"),
+        ("doas", "opendoas"),
+    ];
+    apt::provide(sh, &programs)
+}
+
+/// Installs strace (records disk writes), faketime (skews clocks), Chromium (renders the report of
+/// the linearizability test) and QEMU (runs the aarch64 build).
+fn fault_injection_tools(sh: &Shell) -> Result<()> {
+    let programs = [
+        ("strace", "strace"),
+        ("faketime", "faketime"),
+        ("chromium", "chromium"),
+        ("qemu-aarch64-static", "qemu-user-static"),
+    ];
+    apt::provide(sh, &programs)
+}
+
+/// Installs the programs that validate and run the generated configuration files.
+fn load_balancers(sh: &Shell) -> Result<()> {
+    let services = ["haproxy", "keepalived", "nginx"];
+    let missing =
+        apt::missing(sh, &[&services[..], &["libnginx-mod-stream", "cloud-init"]].concat());
+    apt::install(sh, &missing)?;
+    // Debian starts a service when it is installed, but the tests only need the programs.
+    if Path::new("/run/systemd/system").is_dir() {
+        for service in services.iter().filter(|service| missing.contains(service)) {
+            if let Err(error) = cmd!(sh, "systemctl disable --now {service}").run_to_stderr() {
+                eprintln!("warning: {error}");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Installs etcd client libraries for Python and Node.js, and returns their common directory.
+fn etcd_client_libraries(sh: &Shell) -> Result<PathBuf> {
+    const GRPCIO: &str = "grpcio==1.85.1";
+    const NODE_ETCD3: &str = "1.1.2";
+
+    let dir = target_dir(sh, "clients")?;
+    // The generated code of `etcd3` only works with an old protobuf, so it has its own environment.
+    python::venv(sh, &dir.join("etcd3"), &["etcd3==0.12.0", "protobuf==3.20.3", GRPCIO])?;
+    let current = ["etcd-sdk-python==0.0.7", "protobuf==7.36.2", GRPCIO, "etcd3gw==2.7.0"];
+    python::venv(sh, &dir.join("python"), &current)?;
+
+    apt::provide(sh, &[("node", "nodejs"), ("npm", "npm")])?;
+    let manifest = sh.read_file(dir.join("node/node_modules/etcd3/package.json"));
+    if !jzon::parse(&manifest.unwrap_or_default()).is_ok_and(|json| json["version"] == NODE_ETCD3) {
+        cmd!(sh, "npm install --prefix {dir}/node --silent --no-audit --no-fund --ignore-scripts")
+            .arg(format!("etcd3@{NODE_ETCD3}"))
+            .run_to_stderr()?;
+    }
+    Ok(dir)
+}
+
+/// Installs Patroni and its database server, and returns Patroni's Python interpreter.
+fn patroni(sh: &Shell) -> Result<PathBuf> {
+    let versions = sh.read_dir("/usr/lib/postgresql").unwrap_or_default();
+    if !versions.iter().any(|version| version.join("bin/initdb").exists()) {
+        apt::install(sh, &["postgresql"])?;
+    }
+    apt::provide(sh, &[("psql", "postgresql-client")])?;
+    let requirements = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
+    Ok(python::venv(sh, &target_dir(sh, "patroni")?, &requirements)?.join("python"))
+}
+
+/// Installs ansible-core, and returns the directory of its programs.
+fn ansible(sh: &Shell) -> Result<PathBuf> {
+    python::venv(sh, &target_dir(sh, "ansible")?, &["ansible-core==2.19.15"])
+}
