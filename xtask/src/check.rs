@@ -3,12 +3,16 @@
 use anyhow::Result;
 use xshell::{Shell, cmd};
 
+use crate::compile::ALL_TARGETS;
 use crate::tools;
 
 /// Runs rustfmt and Clippy on all code.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
     formatting(sh)?;
-    Ok(cmd!(sh, "cargo clippy --workspace --all-targets --locked -- --deny warnings").run()?)
+    for targets in ALL_TARGETS {
+        cmd!(sh, "cargo clippy --workspace {targets} --locked -- --deny warnings").run()?;
+    }
+    Ok(())
 }
 
 /// Fails if rustfmt would change a file.

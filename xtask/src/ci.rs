@@ -53,8 +53,7 @@ fn build_with_clippy(sh: &Shell) -> Result<Compilation> {
     let sysroot = cmd!(sh, "rustc --print sysroot").read()?;
     sh.set_var("RUSTC_WORKSPACE_WRAPPER", Path::new(&sysroot).join("bin/clippy-driver"));
     let compilation = Compilation::build_all_targets(sh)?;
-    let warnings = compilation.warning_count();
-    ensure!(warnings == 0, "the build produced {warnings} warnings");
+    ensure!(!compilation.has_warnings(), "the build produced warnings");
     Ok(compilation)
 }
 

@@ -10,7 +10,11 @@ use xshell::{Shell, cmd};
 
 use crate::workspace::text;
 
-/// The JSON messages of one Cargo invocation.
+/// The flags that select every target, in two runs of Cargo: `--all-targets` leaves out integration
+/// tests with `test = false`, and overrides `--test`.
+pub(crate) const ALL_TARGETS: [&str; 2] = ["--all-targets", "--test=*"];
+
+/// The JSON messages of Cargo.
 pub(crate) struct Compilation {
     messages: Vec<JsonValue>,
 }
@@ -23,7 +27,11 @@ impl Compilation {
 
     /// Builds the libraries, binaries, tests, examples and benchmarks.
     pub(crate) fn build_all_targets(sh: &Shell) -> Result<Self> {
-        Self::run(sh, &["build", "--all-targets"])
+        let mut messages = Vec::new();
+        for targets in ALL_TARGETS {
+            messages.extend(Self::run(sh, &["build", targets])?.messages);
+        }
+        Ok(Self { messages })
     }
 
     fn run(sh: &Shell, args: &[&str]) -> Result<Self> {
@@ -47,9 +55,9 @@ impl Compilation {
         Ok(Self { messages })
     }
 
-    /// Returns the number of compiler warnings.
-    pub(crate) fn warning_count(&self) -> usize {
-        self.messages.iter().filter(|message| message["message"]["level"] == "warning").count()
+    /// Returns whether the compiler printed a warning.
+    pub(crate) fn has_warnings(&self) -> bool {
+        self.messages.iter().any(|message| message["message"]["level"] == "warning")
     }
 
     /// Returns the compiled library of a package. There are several if build scripts or macros use
