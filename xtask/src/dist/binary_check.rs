@@ -13,7 +13,7 @@ use super::Binaries;
 use crate::process::{self, CmdExt, which};
 use crate::workspace::PRODUCT;
 
-/// A loopback address that no test uses.
+/// A loopback address outside the subnets that the tests allocate.
 const ADDRESS: &str = "127.78.91.1";
 const PORT: u16 = 6443;
 const START_TIMEOUT: Duration = Duration::from_secs(120);

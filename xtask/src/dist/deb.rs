@@ -22,10 +22,10 @@ pub(super) fn write(
     sh.remove_path(&usr)?;
     contents.install(sh, &usr)?;
     binaries.install(sh, &usr.join("bin"))?;
-    // Debian has its own names for these two.
-    let rename = |from: &str, to: &str| std::fs::rename(usr.join(from), usr.join(to));
-    rename("share/zsh/site-functions", "share/zsh/vendor-completions")?;
-    rename("share/doc/k3sup-rs/LICENSE", "share/doc/k3sup-rs/copyright")?;
+    // Debian's zsh reads another directory, and the manifest installs the licence as `copyright`.
+    let zsh = usr.join("share/zsh");
+    std::fs::rename(zsh.join("site-functions"), zsh.join("vendor-completions"))?;
+    sh.remove_path(usr.join("share/doc/k3sup-rs/LICENSE"))?;
 
     let cargo_deb = tools::cargo_deb(sh)?;
     let target = binaries.target();
