@@ -26,6 +26,7 @@ fn must(program: &str, arguments: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs ansible-core: run `cargo xtask test`"]
 fn playbooks_and_inventories_come_to_the_same_as_with_ansible() {
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let copy = tempfile::tempdir().unwrap();

@@ -276,6 +276,7 @@ impl Drop for Mount {
 }
 
 #[test]
+#[ignore = "needs root: run `cargo xtask test`"]
 fn a_full_and_a_read_only_disk_are_named_before_any_host_is_changed() {
     let lab = Lab::new(3, 0);
     let _small = Mount::over(&lab.host_dir("server1").join("var/lib"), "size=8m");

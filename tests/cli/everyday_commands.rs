@@ -10,6 +10,7 @@ use crate::support::prerequisites;
 use crate::support::{Lab, shown};
 
 #[test]
+#[ignore = "needs Chromium: run `cargo xtask test`"]
 fn what_people_type_every_day() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);

@@ -80,6 +80,7 @@ fn scripts_are_well_formed() {
 }
 
 #[test]
+#[ignore = "needs ShellCheck and Ruby"]
 fn manual_scripts_pass_shellcheck_and_ruby() {
     for script in SCRIPTS {
         check("shellcheck", &[], script);

@@ -75,6 +75,7 @@ fn with_host_var(lab: &Lab, host: &str, var: &str) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn fresh_hosts_are_found_fit_and_left_as_they_were() {
     let lab = Lab::new(3, 1);
     let (found, code) = findings(&lab, "preflight");
@@ -166,6 +167,7 @@ fn write_certificate(path: &Path, days: i64) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_doctor_finds_a_living_cluster_well_and_then_what_is_wrong_with_it() {
     let lab = Lab::new(3, 1);
     with_servers_var(&lab, "config: {etcd-arg: [quota-backend-bytes=1048576]}");

@@ -81,6 +81,7 @@ fn judge(program: &str, args: &[&str]) -> Output {
 }
 
 #[test]
+#[ignore = "needs root, HAProxy, nginx and keepalived: run `cargo xtask test`"]
 fn the_balancers_take_their_configurations() {
     let place = Place::new();
     let haproxy = place.file("haproxy.cfg", &["haproxy"], &[]);
@@ -119,6 +120,7 @@ fn the_balancers_take_their_configurations() {
 }
 
 #[test]
+#[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn balancers_with_ipv6_listen_on_it() {
     let place = Place::new();
     let v6 = ["--host", "lb1", "-e", "node_ip=2001:db8::21"];
@@ -169,6 +171,7 @@ fn user_data_for_k3s_has_the_settings_of_its_role_and_the_inventorys_channel() {
 }
 
 #[test]
+#[ignore = "needs systemd and cloud-init: run `cargo xtask test`"]
 fn systemd_and_cloud_init_take_what_is_for_them() {
     let place = Place::new();
     let binary = [("/usr/local/bin/k3sup-rs", support::BINARY)];

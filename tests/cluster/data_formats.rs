@@ -104,7 +104,7 @@ fn a_directory_of_a_newer_format_is_refused_by_name() {
 
 /// Records the fixture anew: only for a format that is new, under a new name.
 #[test]
-#[ignore = "writes tests/fixtures"]
+#[ignore = "rewrites a file in tests/fixtures"]
 fn manual_record_fixture() {
     let _lock = AddressLock::acquire(ADDRESS);
     let (_home, data) = home();

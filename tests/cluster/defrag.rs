@@ -56,6 +56,7 @@ fn built_in(servers: usize) -> Lab {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
     let lab = built_in(3);
     let store = Store::of(&lab, &[1, 2, 3]);
@@ -91,6 +92,7 @@ fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_store_full_of_live_data_needs_a_larger_quota() {
     let lab = built_in(1);
     let store = Store::of(&lab, &[1]);
@@ -165,6 +167,7 @@ fn install_k3s_around(etcd: &Path, lab: &Lab) -> TlsFiles {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5 and Python 3: run `cargo xtask test`"]
 fn a_real_etcd_is_diagnosed_and_repaired_while_k3s_keeps_crashing() {
     let etcd = etcd::etcd_program("etcd");
     let lab = k3s::lab(3, 0, "");

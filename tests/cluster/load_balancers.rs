@@ -40,6 +40,7 @@ fn healthy(lab: &Lab) -> usize {
 }
 
 #[test]
+#[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
     let lab = balanced(false);
     lab.up(&[]);
@@ -66,6 +67,7 @@ fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
 }
 
 #[test]
+#[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn a_reload_keeps_connections_and_refuses_none() {
     let lab = balanced(true);
     lab.up(&[]);
@@ -118,6 +120,7 @@ fn a_reload_keeps_connections_and_refuses_none() {
 }
 
 #[test]
+#[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn a_configuration_that_haproxy_refuses_does_not_replace_the_running_one() {
     let lab = balanced(true);
     lab.up(&[]);

@@ -49,6 +49,7 @@ fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
     let lab = Lab::new(3, 2);
     lab.up(&[]);
@@ -136,6 +137,7 @@ fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
@@ -196,6 +198,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let mut random = Random::new();
     let lab = Lab::new(3, 0);
@@ -229,6 +232,7 @@ fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_single_server_becomes_the_first_of_three_with_its_data() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);

@@ -167,6 +167,7 @@ fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     let mut random = Random::new();
     let lab = Lab::new(3, 1);

@@ -171,6 +171,7 @@ fn token(lab: &Lab) -> Token {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn certificates_and_the_token_are_replaced_and_no_call_fails() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
@@ -268,6 +269,7 @@ fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);

@@ -56,6 +56,7 @@ fn damage(path: &Path) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -162,6 +163,7 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
 }
 
 #[test]
+#[ignore = "needs moto: run `cargo xtask test`"]
 fn s3_holds_copies_and_its_failures_harm_nothing() {
     let mut s3 = S3::start();
     let lab = Lab::new(2, 0);
@@ -255,6 +257,7 @@ fn counter(lab: &Lab, server: usize, name: &str) -> Option<f64> {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_schedule_fires_and_what_fails_is_seen_in_status_and_metrics() {
     let lab = Lab::new(1, 0);
     lab.add_vars("    snapshot: {schedule: '* * * * *', retention: 2}\n");
@@ -341,6 +344,7 @@ fn the_commands_of_k3s_work_on_a_servers_host() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
     let lab = Lab::new(3, 0);
     let fake = crate::support::k3s::fake();

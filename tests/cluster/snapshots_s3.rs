@@ -73,6 +73,7 @@ fn carry(mut client: TcpStream, to: &str, left: &AtomicUsize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs moto: run `cargo xtask test`"]
 async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
     let s3 = S3::start();
     let home = tempfile::tempdir().unwrap();
@@ -104,6 +105,7 @@ async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs moto: run `cargo xtask test`"]
 async fn wrong_keys_are_said_to_be_wrong() {
     let s3 = S3::start_rejecting_keys();
     let home = tempfile::tempdir().unwrap();
@@ -190,6 +192,7 @@ async fn a_bucket_of_another_region_is_named_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MinIO: run `cargo xtask test`"]
 async fn a_minio_at_home_is_believed_by_its_own_certificate() {
     let home = tempfile::tempdir().unwrap();
     let minio = Minio::start(home.path());

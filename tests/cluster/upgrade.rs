@@ -76,6 +76,7 @@ fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn versions_live_side_by_side_and_one_follows_the_other() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
@@ -126,6 +127,7 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_binary_that_does_not_come_up_is_taken_back() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -147,6 +149,7 @@ fn a_binary_that_does_not_come_up_is_taken_back() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);
@@ -163,6 +166,7 @@ fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let mut random = Random::new();
     let lab = Lab::new(3, 0);
@@ -205,6 +209,7 @@ fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
 }
 
 #[test]
+#[ignore = "needs an earlier release: set K3SUP_TEST_EARLIER"]
 fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
     let earlier =
         prerequisites::variable("K3SUP_TEST_EARLIER", "the program of an earlier release");

@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn the_drill_measures_loses_nothing_and_puts_all_back() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);

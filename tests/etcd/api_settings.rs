@@ -56,6 +56,7 @@ fn nested(outer: usize, inner: usize) -> pb::TxnRequest {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn smaller_limits_refuse_in_etcds_words() {
     let flags = ["--max-txn-ops=3", "--max-request-bytes=4000"];
     let (real, ours) = pair(&flags);
@@ -78,6 +79,7 @@ async fn smaller_limits_refuse_in_etcds_words() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn larger_limits_let_more_through() {
     let flags = ["--max-txn-ops", "300", "--max-request-bytes", "4194304"];
     let (real, ours) = pair(&flags);
@@ -92,6 +94,7 @@ async fn larger_limits_let_more_through() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn a_connection_has_no_more_streams_than_are_allowed() {
     let (real, ours) = pair(&["--max-concurrent-streams=2"]);
     for url in [real.url.clone(), ours.url.clone()] {
@@ -121,6 +124,7 @@ async fn a_connection_has_no_more_streams_than_are_allowed() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn a_silent_client_is_dropped_after_the_times_given() {
     let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"];
     let (real, ours) = pair(&flags);
@@ -141,6 +145,7 @@ fn a_silent_client_is_dropped_after_the_times_given() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn leases_are_listed_in_the_order_of_their_ends() {
     let (real, ours) = pair(&[]);
     for client in clients(&real, &ours) {
@@ -170,6 +175,7 @@ fn counted(url: &str, families: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn what_was_done_is_counted_alike() {
     const FAMILIES: [&str; 12] = [
         "etcd_mvcc_put_total",

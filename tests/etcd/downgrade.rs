@@ -31,6 +31,7 @@ fn is_late(answer: &Result<String, (Code, String)>) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn the_same_is_answered_and_refused() {
     let real = Etcd::start();
     let real = real_ready(real).await;

@@ -132,6 +132,7 @@ fn invalid() -> (Code, String) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn each_believes_the_tokens_of_the_other() {
     for (method, private, public) in [
         ("RS256", "rsa.key", Some("rsa.pub")),
@@ -156,6 +157,7 @@ async fn each_believes_the_tokens_of_the_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn both_refuse_the_same_tokens_in_the_same_words() {
     let given = flag("RS256", Some("rsa.key"), Some("rsa.pub"));
     let real = Side::real(&given).await;
@@ -199,6 +201,7 @@ async fn both_refuse_the_same_tokens_in_the_same_words() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn both_refuse_a_token_past_its_end() {
     let given = flag_for(SHORT, "RS256", Some("rsa.key"), Some("rsa.pub"));
     let real = Side::real(&given).await;
@@ -213,6 +216,7 @@ async fn both_refuse_a_token_past_its_end() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn with_a_public_key_alone_tokens_are_checked_and_none_is_made() {
     let both = flag("ES384", Some("p384.key"), None);
     let checks = flag("ES384", None, Some("p384.pub"));
@@ -230,6 +234,7 @@ async fn with_a_public_key_alone_tokens_are_checked_and_none_is_made() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn options_that_cannot_be_meant_are_refused_at_the_start() {
     let rsa = format!("pub-key={},priv-key={}", key("rsa.pub"), key("rsa.key"));
     let gone = format!("jwt,sign-method=RS256,priv-key={}", key("gone.key"));

@@ -230,6 +230,7 @@ fn leader(trio: &ThreeMembers) -> usize {
 }
 
 #[test]
+#[ignore = "needs Patroni and PostgreSQL: run `cargo xtask test`"]
 fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     let python = prerequisites::tool("K3SUP_TEST_PATRONI", "patroni/bin/python");
     let trio = ThreeMembers::new();

@@ -222,6 +222,7 @@ fn names_no_leader(trio: &ThreeMembers, member: usize) {
 }
 
 #[test]
+#[ignore = "needs curl: run `cargo xtask test`"]
 fn without_a_quorum_nobody_is_named_as_leader() {
     let trio = ThreeMembers::new();
     let all = [1, 2, 3];
@@ -269,6 +270,7 @@ fn without_a_quorum_nobody_is_named_as_leader() {
 }
 
 #[test]
+#[ignore = "needs curl: run `cargo xtask test`"]
 fn a_binary_that_is_called_etcd_is_one() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = directory.path().join("etcd");
@@ -310,6 +312,7 @@ fn a_binary_that_is_called_etcd_is_one() {
 }
 
 #[test]
+#[ignore = "needs curl: run `cargo xtask test`"]
 fn clients_and_peers_show_certificates() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
@@ -372,6 +375,7 @@ fn clients_and_peers_show_certificates() {
 }
 
 #[test]
+#[ignore = "needs curl: run `cargo xtask test`"]
 fn certificates_are_made_when_there_are_none() {
     let directory = tempfile::tempdir().unwrap();
     let address = subnet::address();

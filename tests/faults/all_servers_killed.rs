@@ -76,6 +76,7 @@ fn check(all: &Store, acknowledged: &Acknowledged, newest: &AtomicI64) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn no_acknowledged_write_is_lost_when_all_servers_are_killed() {
     let mut random = Random::new();
     let lab = Lab::new(3, 0);

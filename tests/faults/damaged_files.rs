@@ -214,6 +214,7 @@ fn read_damaged(files: &Path) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn damaged_files_are_read_or_refused_within_a_cap() {
     if let Some(files) = std::env::var_os(FILES) {
         return read_damaged(Path::new(&files));

@@ -83,6 +83,7 @@ fn check(lab: &Lab, cluster: Option<&str>, expected: &BTreeMap<String, String>) 
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn up_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let lab = &Lab::new(SERVERS, AGENTS);
     let mut random = Random::new();

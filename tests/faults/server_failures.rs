@@ -188,6 +188,7 @@ fn without_a_quorum_nothing_is_written_and_nothing_lost() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -219,6 +220,7 @@ fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn servers_that_are_all_down_are_started_together() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -246,6 +248,7 @@ fn servers_that_are_all_down_are_started_together() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_frozen_leader_neither_loses_writes_nor_splits_the_cluster() {
     let lab = Lab::new(3, 2);
     lab.up(&[]);

@@ -26,6 +26,7 @@ fn refused(output: &Output, code: i32, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
 fn what_goes_wrong_is_named_and_mended() {
     let mut fleet = Fleet::boot(&HOSTS);
     fleet.groups.insert("servers", vec!["server1".to_owned()]);

@@ -69,6 +69,7 @@ struct Bench {
 }
 
 #[test]
+#[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
 fn disturbed_by_a_dead_host_or_link_and_run_again_verbs_end_well() {
     in_a_thread(|| {
         let mut fleet = Fleet::boot(&HOSTS);

@@ -63,6 +63,7 @@ pub fn fleet(hosts: &[Wanted]) -> Fleet {
 }
 
 #[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_a_real_k3s_lives_on_real_hosts() {
     let fleet = fleet(&HOSTS);
     fleet.ok("up", &["--yes"]);

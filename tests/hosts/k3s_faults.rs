@@ -23,6 +23,7 @@ fn kubectl(fleet: &Fleet, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_real_k3s_survives_faults() {
     let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
     let fleet = fleet(&[("server1", 11, Login::Root), ("agent1", 21, Login::Root)]);

@@ -159,6 +159,7 @@ impl Hosts for RealCluster {
 }
 
 #[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_real_k3s_made_by_up() {
     let cluster = RealCluster::boot();
     ok(&cluster, &["up", "--yes"]);
@@ -166,6 +167,7 @@ fn manual_real_k3s_made_by_up() {
 }
 
 #[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_real_k3s_made_by_the_installer() {
     let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
     let mut cluster = RealCluster::boot();
@@ -221,6 +223,7 @@ fn manual_real_k3s_made_by_the_installer() {
 }
 
 #[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_real_k3s_made_by_k3s_ansible() {
     let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
     let checkout = prerequisites::variable("K3SUP_TEST_K3S_ANSIBLE", "a checkout of k3s-ansible");

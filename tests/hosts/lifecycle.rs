@@ -35,6 +35,7 @@ fn trees(fleet: &Fleet) -> BTreeMap<String, Tree> {
 }
 
 #[test]
+#[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
 fn a_cluster_lives_on_real_hosts() {
     let mut fleet = Fleet::boot(&HOSTS);
     fleet.groups.insert("servers", SERVERS.map(str::to_owned).to_vec());

@@ -47,6 +47,7 @@ fn lose_disk(fleet: &mut Fleet, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
 fn every_verb_on_real_hosts() {
     in_a_thread(|| {
         let mut fleet = Fleet::boot(&HOSTS);

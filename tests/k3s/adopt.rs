@@ -189,6 +189,7 @@ impl Others {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_of_k3s_own_installer() {
     let others = Others::new(3, 2);
     let first = format!("https://{}:6443", others.lab.server_address(1));
@@ -239,6 +240,7 @@ fn a_cluster_of_k3s_own_installer() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_of_k3s_ansible() {
     let others = Others::new(3, 2);
     crate::support::k3s::issue_certificates(&others.lab);
@@ -275,6 +277,7 @@ fn a_cluster_of_k3s_ansible() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
     let others = Others::new(3, 2);
     let url = format!("https://{}:6443", others.lab.server_address(1));
@@ -325,6 +328,7 @@ fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
     let lab = crate::support::k3s::lab(3, 0, "");
     lab.up(&[]);
@@ -343,6 +347,7 @@ fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
     let others = Others::new(1, 0);
     let agent_token = others.lab.host_dir("server1").join("etc/rancher/k3s/agent-token");

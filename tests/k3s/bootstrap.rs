@@ -39,6 +39,7 @@ fn kill_and_wipe(lab: &Lab, host: &str, directories: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     let vars = "    tls_san: [api.example.com]\n    config: {flannel-backend: none, node-label: [zone=a]}\n    \
                 dedicated_control_plane: true\n    k3s_registries: {mirrors: {docker.io: {endpoint: [https://r]}}}\n";
@@ -100,6 +101,7 @@ fn private_and_complete(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
     let lab = lab(3, 1, "");
     lab.up(&[]);
@@ -122,6 +124,7 @@ fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn all_servers_that_are_down_with_data_start_together() {
     let lab = lab(3, 0, "");
     lab.up(&[]);
@@ -134,6 +137,7 @@ fn all_servers_that_are_down_with_data_start_together() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_failed_join_is_diagnosed_from_the_log() {
     let lab = lab(1, 0, "");
     lab.up(&[]);
@@ -154,6 +158,7 @@ fn a_failed_join_is_diagnosed_from_the_log() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn what_cannot_work_is_refused_before_a_host_is_touched() {
     let lab = lab(1, 0, "");
     for (line, code, expected) in [
@@ -178,6 +183,7 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
     let lab = lab(2, 0, "");
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
@@ -204,6 +210,7 @@ fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     let lab = lab(1, 0, "");
     lab.up(&[]);
@@ -253,6 +260,7 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn an_external_datastore_has_no_founder_and_no_members() {
     let vars = "    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n";
     let lab = lab(2, 1, vars);
@@ -278,6 +286,7 @@ fn images(lab: &Lab) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_kubeconfig_is_fetched_and_merged() {
     let lab = lab(1, 0, "    api_endpoint: api.example.com\n");
     let images = images(&lab);
@@ -300,6 +309,7 @@ fn the_kubeconfig_is_fetched_and_merged() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
     let lab = lab(3, 1, "");
     lab.up(&[]);
@@ -326,6 +336,7 @@ fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
 
 /// With a real K3s that can run without containers: one server, its API and its store.
 #[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_a_real_k3s_comes_up() {
     let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
     let lab = Lab::new(1, 0);

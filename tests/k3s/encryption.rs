@@ -53,6 +53,7 @@ fn server_starts(lab: &Lab) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn enable_keeps_the_configuration_of_an_adopted_cluster() {
     let others = Others::new(3, 0);
     let joins = format!("server: https://{}:6443\n", others.lab.server_address(1));
@@ -76,6 +77,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_address() {
     let others = Others::new(1, 0);
     k3s::issue_certificates(&others.lab);
@@ -109,6 +111,7 @@ fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_add
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn an_interrupted_enable_is_completed_when_the_first_server_runs_only_etcd() {
     let lab = k3s::lab(3, 0, "");
     lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
@@ -133,6 +136,7 @@ fn an_interrupted_enable_is_completed_when_the_first_server_runs_only_etcd() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn no_server_is_restarted_while_secrets_are_being_reencrypted() {
     // Until the end of a rotation, this version has the new key on one disk only.
     let lab = encrypted_cluster("v1.34.1+k3s1");
@@ -158,6 +162,7 @@ fn no_server_is_restarted_while_secrets_are_being_reencrypted() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_rotation_that_k3s_abandoned_is_not_followed_by_another() {
     let lab = encrypted_cluster(k3s::VERSION);
     slow_down_reencryption(&lab, 1000);
@@ -175,6 +180,7 @@ fn a_rotation_that_k3s_abandoned_is_not_followed_by_another() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn rotations_are_refused_where_servers_copy_a_peers_disk() {
     let lab = encrypted_cluster("v1.31.6+k3s1");
     let starts = server_starts(&lab);
@@ -188,6 +194,7 @@ fn rotations_are_refused_where_servers_copy_a_peers_disk() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_single_old_server_rotates_its_key_but_not_with_a_broken_rotate_ca() {
     let lab = k3s::lab_of_version("v1.31.1+k3s1", 1, 0, ENCRYPTED);
     lab.up(&[]);
@@ -198,6 +205,7 @@ fn a_single_old_server_rotates_its_key_but_not_with_a_broken_rotate_ca() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn no_command_restarts_a_server_while_it_re_encrypts() {
     let lab = k3s::lab(1, 0, ENCRYPTED);
     lab.up(&[]);

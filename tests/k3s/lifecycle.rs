@@ -75,6 +75,7 @@ impl Hosts for FakeCluster {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_made_by_up() {
     let mut cluster = FakeCluster::new();
     ok(&cluster, &["up", "--yes"]);
@@ -82,6 +83,7 @@ fn a_cluster_made_by_up() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
     let mut cluster = FakeCluster::new();
     cluster.data_dir = "data/k3s";
@@ -109,6 +111,7 @@ fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_with_its_server_url_in_the_configuration_file() {
     let cluster = FakeCluster::new();
     install_as_k3s_ansible(&cluster.hosts);

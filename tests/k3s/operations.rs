@@ -40,6 +40,7 @@ fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
     let setting = "    snapshot: {monitor: {image: registry.example.com/busybox}}\n";
     let lab = lab(2, 0, setting);
@@ -112,6 +113,7 @@ fn certificates_are_made_anew(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     let lab = lab(3, 1, "");
     // K3s called members after their hosts once, and they keep their names.
@@ -178,6 +180,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn replace_waits_for_a_server_that_is_restarting() {
     let lab = lab(3, 0, "");
     lab.up(&[]);

@@ -63,6 +63,7 @@ fn take_aside(lab: &Lab, host: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_lost_quorum_is_recovered_and_that_is_undone() {
     let lab = lab(3, 1, "");
     lab.up(&[]);
@@ -110,6 +111,7 @@ fn zipped(file: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     // S3 by K3s's own settings: the reset must not look for the file there.
     let s3 =
@@ -177,6 +179,7 @@ fn upload(s3: &S3, file: &Path) {
 }
 
 #[test]
+#[ignore = "needs moto and Python 3: run `cargo xtask test`"]
 fn a_snapshot_in_s3_is_fetched_and_restored() {
     let s3 = S3::start();
     let vars = format!(
@@ -208,6 +211,7 @@ fn a_snapshot_in_s3_is_fetched_and_restored() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
     let lab = lab(3, 0, "");
     lab.up(&["--limit", "server1", "--skip-preflight"]);
@@ -223,6 +227,7 @@ fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     let mut random = Random::new();
     let lab = lab(3, 1, "");

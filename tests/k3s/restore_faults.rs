@@ -69,6 +69,7 @@ fn fails(others: &Others, args: &[&str], code: i32) -> String {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn settings_that_cannot_work_are_refused_before_anything_stops() {
     let others = adopted_cluster();
     let (lab, processes) = (&others.lab, others.processes());
@@ -112,6 +113,7 @@ fn settings_that_cannot_work_are_refused_before_anything_stops() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
     let others = adopted_cluster();
     let lab = &others.lab;
@@ -143,6 +145,7 @@ fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_rollback_leaves_empty_hosts_empty() {
     let lab = k3s::lab(1, 0, "");
     lab.up(&[]);
@@ -192,16 +195,19 @@ fn restore_across(rotate: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_restore_goes_across_a_token_rotation() {
     restore_across(&["token", "rotate"]);
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_restore_goes_across_a_ca_rotation() {
     restore_across(&["certificate", "rotate-ca"]);
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_restore_goes_across_enabling_and_rotating_encryption() {
     let lab = k3s::lab(3, 0, "");
     let keys = || {
@@ -233,6 +239,7 @@ fn a_restore_goes_across_enabling_and_rotating_encryption() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn an_unreachable_agent_does_not_keep_the_servers_fenced() {
     let others = adopted_cluster();
     others.lab.lab("kill", "agent1");

@@ -21,6 +21,7 @@ fn encrypt<'a>(lab: &'a Lab, verb: &'a str) -> [&'a str; 5] {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
     let lab = k3s::lab(3, 0, "");
     lab.up(&[]);
@@ -55,6 +56,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_kubelet_gets_its_settings() {
     let vars = "    kubelet_config: {maxPods: 250}\n";
     let lab = k3s::lab(1, 1, vars);
@@ -73,6 +75,7 @@ fn the_kubelet_gets_its_settings() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn servers_keep_the_store_or_run_the_api() {
     let lab = k3s::lab(3, 1, "");
     lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
@@ -94,6 +97,7 @@ fn servers_keep_the_store_or_run_the_api() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
     let s3 = "bucket: b, access_key: a, secret_key: s, endpoint: 'http://127.0.0.1:1/', \
               skip_ssl_verify: true, config_secret: k3s-s3";
@@ -144,6 +148,7 @@ fn refused_before_a_restart(lab: &Lab, host: &str, config: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_setting_of_a_newer_k3s_works_and_a_typo_does_not() {
     let lab = k3s::lab_of_version("v1.99.0+k3s1", 1, 1, "");
     lab.up(&[]);
@@ -160,6 +165,7 @@ fn a_setting_of_a_newer_k3s_works_and_a_typo_does_not() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_setting_that_an_old_server_would_exit_on_is_refused() {
     let lab = k3s::lab_of_version("v1.21.3+k3s1", 1, 0, "");
     lab.up(&[]);
@@ -170,6 +176,7 @@ fn a_setting_that_an_old_server_would_exit_on_is_refused() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_setting_that_a_server_would_skip_gets_a_warning() {
     let vars = "    config: {etcd-snapshot-compress: true}\n";
     let lab = k3s::lab_of_version("v1.22.4+k3s1", 1, 0, vars);

@@ -61,6 +61,7 @@ fn drop_in(lab: &Lab) -> String {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
     let s3 = bucket();
     let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));
@@ -73,6 +74,7 @@ fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
     let s3 = bucket();
     let lab = lab(1, PRUNES_ON_SAVE, &with_s3(&s3.endpoint, ""));
@@ -87,6 +89,7 @@ fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
     let s3 = bucket();
     let vars = with_s3(&s3.endpoint, ", config_secret: k3s-s3");
@@ -104,6 +107,7 @@ fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
     let vars = with_s3(&format!("{}:9000", subnet::address()), ", timeout: 1s");
     let lab = lab(1, k3s::VERSION, &vars);
@@ -114,6 +118,7 @@ fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn releases_that_follow_the_server_setting_save_on_the_right_host() {
     let lab = lab(3, "v1.30.2+k3s1", "");
     lab.up(&[]);
@@ -122,6 +127,7 @@ fn releases_that_follow_the_server_setting_save_on_the_right_host() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_port_and_directory_come_from_the_installed_settings() {
     let lab = lab(1, k3s::VERSION, "");
     lab.up(&[]);
@@ -134,6 +140,7 @@ fn the_port_and_directory_come_from_the_installed_settings() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
     let s3 = bucket();
     let lab = lab(1, "v1.21.3+k3s1", &with_s3(&s3.endpoint, ""));
@@ -147,6 +154,7 @@ fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn status_and_doctor_report_the_age_of_the_newest_snapshot() {
     let s3 = bucket();
     let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));

@@ -85,6 +85,7 @@ fn killed_after(lab: &Lab, args: &[&str], steps: usize) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends() {
     let lab = lab("");
     lab.up(&[]);
@@ -128,6 +129,7 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
     let lab = lab("    agent_token: agents-only-agents-only\n");
     lab.up(&[]);
@@ -184,6 +186,7 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
     let lab = lab("");
     lab.up(&[]);

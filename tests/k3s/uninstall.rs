@@ -60,6 +60,7 @@ fn reset_with_mounts(lab: &Lab, namespace: &Namespace) {
 }
 
 #[test]
+#[ignore = "needs root and Python 3: run `cargo xtask test`"]
 fn reset_stops_at_mount_points() {
     let namespace = Namespace::new("");
     let lab = k3s::lab(1, 0, "");
@@ -68,6 +69,7 @@ fn reset_stops_at_mount_points() {
 }
 
 #[test]
+#[ignore = "needs root and Python 3: run `cargo xtask test`"]
 fn reset_does_not_let_the_installers_script_empty_a_mount() {
     let namespace = Namespace::new("");
     let others = Others::new(1, 0);
@@ -82,6 +84,7 @@ fn reset_does_not_let_the_installers_script_empty_a_mount() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn reset_keeps_a_directory_that_the_configuration_file_shares() {
     let others = Others::new(1, 0);
     let etc = others.lab.host_dir("server1").join("etc");

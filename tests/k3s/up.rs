@@ -27,6 +27,7 @@ fn assert_up_fails_on_agent(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn up_fails_until_a_pod_can_start_on_every_new_node() {
     let lab = lab(1, 1, "");
     let broken = lab.host_dir("agent1").join("fake-k3s-broken-runtime");
@@ -51,6 +52,7 @@ fn up_fails_until_a_pod_can_start_on_every_new_node() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
     // This K3s has an API server, so these probes go over HTTPS and the others through kubectl.
     let lab = crate::k3s::verify::lab(1, 1);
@@ -69,6 +71,7 @@ fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_run_with_nothing_to_change_starts_no_k3s_and_takes_few_round_trips() {
     let lab = crate::k3s::verify::lab(3, 1);
     lab.up(&[]);

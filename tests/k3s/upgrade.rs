@@ -46,6 +46,7 @@ fn cordon(lab: &Lab, node: &str) {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_refused_drain_leaves_the_agent_as_it_was() {
     let lab = lab(1, 1, "");
     lab.up(&[]);
@@ -79,6 +80,7 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
     let lab = lab(1, 1, "");
     lab.up(&[]);
@@ -107,6 +109,7 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
     // A quarter of eight agents is a batch of two.
     let lab = lab(1, 8, "");
@@ -121,6 +124,7 @@ fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn air_gap_images_reach_all_nodes_before_the_first_restart() {
     let lab = lab(1, 1, "");
     let archive = lab.dir.path().join("images.tar");
@@ -139,6 +143,7 @@ fn air_gap_images_reach_all_nodes_before_the_first_restart() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cgroup_v1_host_gets_1_35_only_if_its_kubelet_accepts_that() {
     let lab = lab(1, 1, "");
     let old = release(&lab, "v1.34.9+k3s1", false);

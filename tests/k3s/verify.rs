@@ -43,6 +43,7 @@ fn objects(lab: &Lab) -> Option<usize> {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     let lab = lab(3, 0);
     lab.up(&[]);
@@ -106,6 +107,7 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_server_whose_data_is_in_no_etcd_is_not_drilled() {
     let lab = lab(1, 0);
     lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");

@@ -29,6 +29,7 @@ fn versions(lab: &Lab) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
     let lab = lab(1, 0, "");
     let running = release(&lab.dir.path().join("k3s-running"), "v1.33.5+k3s1", false);
@@ -80,6 +81,7 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn replace_and_remove_change_the_k3s_of_no_other_node() {
     let lab = lab(1, 2, "");
     lab.up(&[]);
@@ -106,6 +108,7 @@ fn net(lab: &Lab) -> String {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
     let lab = lab(1, 0, "");
     let path = |name: &str| lab.dir.path().join(name);
@@ -135,6 +138,7 @@ fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
 const CURL: &str = "#!/bin/sh\nexec cp \"${0%/*}/mirror/${4#https://mirror.invalid/}\" \"$3\"\n";
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
     let vars = "    k3s_download: hosts\n    k3s_artifact_url: https://mirror.invalid\n";
     let lab = lab(1, 0, vars);

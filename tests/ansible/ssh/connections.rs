@@ -32,6 +32,7 @@ fn through(outer: &Sshd, inner: &Sshd) -> SshTarget {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn each_jump_host_is_checked_under_its_own_name() {
     let (outer, inner) = (Sshd::start(""), Sshd::start(""));
     let known = outer.path("known");
@@ -63,6 +64,7 @@ async fn each_jump_host_is_checked_under_its_own_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_jump_host_that_does_not_forward_is_named() {
     let (outer, inner) = (Sshd::start("AllowTcpForwarding no"), Sshd::start(""));
     let options = options(&outer.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
@@ -72,6 +74,7 @@ async fn a_jump_host_that_does_not_forward_is_named() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_host_has_an_ipv6_address() {
     let client = key(Algorithm::Ed25519);
     let sshd = Sshd::with("", "::1", &client, |_| {});
@@ -83,6 +86,7 @@ async fn a_host_has_an_ipv6_address() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn names_are_written_hashed_where_that_is_wanted() {
     let sshd = Sshd::start("");
     let mut options = options(&sshd.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
@@ -136,6 +140,7 @@ const CERTIFICATES: &[(&str, &[&str], &str, bool)] = &[
 ];
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn host_certificates_are_judged_as_openssh_does() {
     let keygen = prerequisites::program("ssh-keygen");
     prerequisites::program("ssh");
@@ -188,6 +193,7 @@ async fn links(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn what_a_cut_link_leaves_under_way_is_waited_for() {
     let sshd = Sshd::start("");
     let executor = crate::support::BINARY;
@@ -221,6 +227,7 @@ async fn what_a_cut_link_leaves_under_way_is_waited_for() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 fn the_command_line_follows_the_configuration() {
     let (gate, sshd) = (Sshd::start(""), Sshd::start(""));
     let home = tempfile::tempdir().unwrap();
@@ -254,6 +261,7 @@ fn the_command_line_follows_the_configuration() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 async fn a_run_goes_on_after_its_link_was_cut() {
     let sshd = Sshd::start("");
     prerequisites::disposable_machine();

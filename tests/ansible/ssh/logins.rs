@@ -216,6 +216,7 @@ impl Login {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 fn whoever_ssh_lets_in_gets_in() {
     for program in ["ssh", "ssh-keygen", "ssh-agent", "ssh-add"] {
         prerequisites::program(program);
@@ -271,6 +272,7 @@ fn whoever_ssh_lets_in_gets_in() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_server_under_fips_has_only_the_curves_of_nist() {
     for curve in ["ecdh-sha2-nistp256", "ecdh-sha2-nistp384", "ecdh-sha2-nistp521"] {
         let sshd = Sshd::start(&format!("KexAlgorithms {curve}"));

@@ -173,6 +173,7 @@ const ROWS: &[(&str, &str)] = &[
 ];
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn host_keys_are_judged_as_openssh_does() {
     prerequisites::program("ssh");
     let (own, other, third, ecdsa) =
@@ -210,6 +211,7 @@ async fn host_keys_are_judged_as_openssh_does() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_name_in_capitals_and_a_hashed_name_are_the_same_host() {
     prerequisites::program("ssh-keygen");
     prerequisites::program("ssh");
@@ -287,6 +289,7 @@ async fn a_password_is_tried_by_either_method_and_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
     let sshd = Sshd::start("");
     let options = options(sshd.dir.path(), HostKeyMode::AcceptNew);
@@ -312,6 +315,7 @@ async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_key_can_stay_in_the_agent() {
     let sshd = Sshd::start("");
     let (agent, add) = (prerequisites::program("ssh-agent"), prerequisites::program("ssh-add"));
@@ -359,6 +363,7 @@ async fn a_key_can_stay_in_the_agent() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_server_with_weak_algorithms_only_is_refused() {
     for weak in ["Ciphers aes128-cbc,3des-cbc", "MACs hmac-sha1\nCiphers aes128-ctr"] {
         let sshd = Sshd::start(weak);
@@ -370,6 +375,7 @@ async fn a_server_with_weak_algorithms_only_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn a_refusal_names_the_line_that_ssh_names() {
     prerequisites::program("ssh");
     let (own, other) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));

@@ -137,6 +137,7 @@ fn root(method: Method, password: Option<&str>) -> Become {
 }
 
 #[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 async fn sudo_is_asked_in_every_way_it_wants() {
     prerequisites::program("sudo");
     let (sshd, person) = (Sshd::start(""), Person::new());
@@ -171,6 +172,7 @@ async fn sudo_is_asked_in_every_way_it_wants() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 async fn a_host_without_sudo_says_so() {
     let person = Person::new();
     let bin = tempfile::tempdir().unwrap();
@@ -202,6 +204,7 @@ impl Drop for Rules<'_> {
 }
 
 #[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 async fn doas_is_asked_with_and_without_a_password() {
     let rules = Path::new("/etc/doas.conf");
     prerequisites::program("doas");
@@ -228,6 +231,7 @@ async fn doas_is_asked_with_and_without_a_password() {
 }
 
 #[test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 fn passwords_are_asked_for_on_the_command_line() {
     prerequisites::program("sudo");
     let (sshd, person) = (Sshd::start(""), Person::new());
@@ -290,6 +294,7 @@ const NO_ROOT: &str = r#"
 "#;
 
 #[test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 fn plays_log_in_and_work_as_the_users_that_they_name() {
     prerequisites::program("sudo");
     let (sshd, second, first) = (Sshd::start(""), Person::new(), Person::new());

@@ -81,17 +81,20 @@ fn all(members: &[usize], skip: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root and the tests of the etcd-client crate: run `cargo xtask test`"]
 fn its_own_tests_pass_against_one_member() {
     all(&[1], &[]);
 }
 
 #[test]
+#[ignore = "needs root and the tests of the etcd-client crate: run `cargo xtask test`"]
 fn its_own_tests_pass_against_three_members() {
     // With other members to move to, this one wants a header in the answer; no etcd sends one.
     all(&[1, 2, 3], &["--skip", "test_move_leader"]);
 }
 
 #[test]
+#[ignore = "needs root and the tests of the etcd-client crate: run `cargo xtask test`"]
 fn its_learner_is_promoted_and_removed() {
     let all = [1, 2, 3];
     passes(&all, |cluster| {

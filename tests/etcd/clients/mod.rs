@@ -44,24 +44,28 @@ fn against_one_and_three(command: impl Fn(&Path) -> Command, last: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs third-party etcd clients: run `cargo xtask test`"]
 fn python_over_grpc() {
     let command = |clients: &Path| python(clients, "etcd3", "python_grpc.py");
     against_one_and_three(command, &["etcd3"]);
 }
 
 #[test]
+#[ignore = "needs third-party etcd clients: run `cargo xtask test`"]
 fn python_over_grpc_with_the_maintained_client() {
     let command = |clients: &Path| python(clients, "python", "python_grpc.py");
     against_one_and_three(command, &["pyetcd"]);
 }
 
 #[test]
+#[ignore = "needs third-party etcd clients: run `cargo xtask test`"]
 fn python_over_json() {
     let command = |clients: &Path| python(clients, "python", "python_json.py");
     against_one_and_three(command, &[]);
 }
 
 #[test]
+#[ignore = "needs third-party etcd clients: run `cargo xtask test`"]
 fn node() {
     let command = |clients: &Path| {
         let mut command = Command::new(prerequisites::program("node"));

@@ -33,6 +33,7 @@ fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Etcdctl {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn it_prints_what_it_prints_with_a_real_etcd() {
     let clients = clients();
     let etcd = Etcd::start();
@@ -62,6 +63,7 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn the_client_of_our_own_prints_what_etcds_prints() {
     let program = etcd_program("etcdctl");
     let etcds = SingleMember::start();
@@ -87,6 +89,7 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
 
 /// Bytes that both clients print of what one member answers.
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn the_client_of_our_own_prints_the_messages_of_the_api() {
     let program = etcd_program("etcdctl");
     let alone = SingleMember::start();
@@ -136,6 +139,7 @@ fn essence(printed: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn it_runs_the_cluster() {
     let clients = clients();
     let last = clients.last().unwrap();
@@ -157,6 +161,7 @@ fn it_runs_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn it_mirrors_and_fills_a_member() {
     let clients = clients();
     let (source, copy) = (SingleMember::start(), SingleMember::start());

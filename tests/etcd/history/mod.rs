@@ -121,6 +121,7 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn a_history_is_answered_as_by_a_real_etcd() {
     // A call that one of the two alone gives up, on a machine that stands still, would be a difference.
     let etcd = Etcd::start_with(memory(), &subnet::address(), &SLOW_ELECTIONS);

@@ -115,6 +115,7 @@ fn works(ctl: &Etcdctl, store: &Store, lease: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn a_cluster_moves_out_to_etcd() {
     let (etcdctl, etcdutl) = tools();
     let trio = ThreeMembers::new();
@@ -211,6 +212,7 @@ fn ctl_of(server: &Server, program: &Path, home: &Path) -> Etcdctl {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn a_cluster_moves_in_from_etcd() {
     let (etcdctl, _) = tools();
     let etcd_home = tempfile::tempdir().unwrap();

@@ -69,6 +69,7 @@ fn filled(etcdctl: &Path, home: &Path) -> (String, super::Content, PathBuf, Path
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn members_begin_with_a_snapshot_of_etcds() {
     let (etcdctl, etcdutl) = tools();
     let home = tempfile::tempdir().unwrap();
@@ -112,6 +113,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn revisions_go_on_further_as_in_etcd() {
     let (etcdctl, etcdutl) = tools();
     let trio = ThreeMembers::new();
@@ -158,6 +160,7 @@ fn revisions_go_on_further_as_in_etcd() {
 
 /// K3s restores such a copy with etcd's own code.
 #[test]
+#[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn etcd_restores_a_snapshot_whose_revision_was_bumped() {
     const REVISION: i64 = 1_800_000_000_000_000;
     let (etcdctl, etcdutl) = tools();

@@ -160,6 +160,7 @@ fn disarm(urls: &[String]) -> Option<()> {
 }
 
 #[test]
+#[ignore = "needs root and libfaketime: run `cargo xtask test`"]
 fn one_order_explains_all_that_clients_heard() {
     let seconds =
         std::env::var("K3SUP_TEST_TROUBLE_SECONDS").ok().map(|text| text.parse().unwrap());

@@ -160,6 +160,7 @@ fn check(address: &str, data: &Path, expected: &BTreeMap<&str, (usize, usize)>) 
 }
 
 #[test]
+#[ignore = "needs strace: run `cargo xtask test`"]
 fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
     let cuts: usize =
         std::env::var("K3SUP_TEST_POWER_CUTS").map_or(20, |cuts| cuts.parse().unwrap());
