@@ -47,8 +47,7 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
             let none = || one.try_ok(&["lease", "list"])?.starts_with("found 0 ").then_some(());
             wait_for("no leases are left", none);
         }
-        let real = transcript::play(&real, SCRIPT);
-        let ours = transcript::play(&ours, SCRIPT);
+        let (real, ours) = transcript::play_both(&real, &ours, SCRIPT);
         assert!(real.len() > 100 && real.len() == ours.len());
         let mut differences = 0;
         for ((line, wanted), (_, got)) in real.into_iter().zip(ours) {
@@ -74,8 +73,8 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
         endpoints: alone.url.clone(),
         bundle: None,
     };
-    let wanted = transcript::play(&of(program, &etcds), OWN);
-    let got = transcript::play(&of(own(&directory), &ours), OWN);
+    let (wanted, got) =
+        transcript::play_both(&of(program, &etcds), &of(own(&directory), &ours), OWN);
     assert!(wanted.len() > 50 && wanted.len() == got.len());
     let mut differences = 0;
     for ((line, wanted), (_, got)) in wanted.into_iter().zip(got) {

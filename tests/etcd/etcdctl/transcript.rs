@@ -43,8 +43,17 @@ fn pattern(text: &str) -> Regex {
 /// A command of the list, and what it printed.
 pub(crate) type Step = (String, String);
 
+/// Plays `script` with two clients concurrently. They must use different stores.
+pub(crate) fn play_both(first: &Etcdctl, second: &Etcdctl, script: &str) -> (Vec<Step>, Vec<Step>) {
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| play(first, script));
+        let second = play(second, script);
+        (first.join().expect("the first transcript"), second)
+    })
+}
+
 /// Plays `script`; its form is described at its beginning.
-pub(crate) fn play(ctl: &Etcdctl, script: &str) -> Vec<Step> {
+fn play(ctl: &Etcdctl, script: &str) -> Vec<Step> {
     let revision = ctl.json(&["get", "nothing"])["header"]["revision"].as_i64();
     let mut player = Player { ctl, revision: revision.expect("a revision"), lease: String::new() };
     let lines = script.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
