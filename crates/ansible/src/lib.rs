@@ -3,6 +3,7 @@
 //!
 //! This crate never connects to a host, reads a clock or generates random numbers.
 
+pub mod ini;
 pub mod inventory;
 pub mod modules;
 pub mod pattern;

@@ -8,6 +8,8 @@ use chrono::{DateTime, FixedOffset, Utc};
 use k3sup_rs_cluster::protocol::{Facts, Machine, Nic, NicAddress};
 use serde_json::{Map, Value as Json, json};
 
+use crate::ini::Dialect;
+
 /// Converts `facts` to variables. Data from a host is untrusted: strings are sanitized and invalid
 /// addresses are dropped.
 pub fn facts(facts: &Facts) -> Map<String, Json> {
@@ -176,21 +178,11 @@ fn selinux(facts: &Facts) -> Json {
 fn local(machine: &Machine) -> Map<String, Json> {
     let value = |text: &str| {
         serde_json::from_str(text).unwrap_or_else(|_| {
-            let mut sections: Map<String, Json> = Map::new();
-            let mut section = String::new();
-            for line in text.lines().map(str::trim) {
-                if let Some(title) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'))
-                {
-                    title.clone_into(&mut section);
-                    sections.insert(section.clone(), json!({}));
-                } else if let Some((name, value)) =
-                    line.split_once(['=', ':']).filter(|_| !line.starts_with(['#', ';']))
-                    && let Some(Json::Object(options)) = sections.get_mut(&section)
-                {
-                    options.insert(name.trim().to_lowercase(), value.trim().into());
-                }
-            }
-            Json::Object(sections)
+            let sections = Dialect::LOCAL_FACTS.parse(text).into_iter();
+            let named = sections.filter_map(|section| {
+                Some((section.name?.to_owned(), Json::from_iter(section.entries)))
+            });
+            Json::Object(named.collect())
         })
     };
     machine.local.iter().map(|(name, text)| (word(name), value(text))).collect()

@@ -5,6 +5,7 @@ use minijinja::value::Value;
 
 use super::files::found_text;
 use super::{Args, Call, invalid};
+use crate::ini::Dialect;
 use crate::pattern::{Flags, Pattern};
 
 /// The options written inside a term, as in older playbooks. They override keyword arguments.
@@ -112,36 +113,11 @@ pub(super) fn ini(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error>
 /// Returns the entries of a section as Python's `configparser` reads them. The empty name selects a
 /// file without sections.
 fn entries(text: &str, wanted: &str, case_sensitive: bool) -> Option<Vec<(String, String)>> {
-    let mut section = String::new();
-    let mut is_there = wanted.is_empty();
-    let mut found: Vec<(String, String)> = Vec::new();
-    for line in text.lines() {
-        let code = line.trim();
-        if code.is_empty() || code.starts_with(['#', ';', '!']) {
-            continue;
-        }
-        if let Some(name) = code.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            name.clone_into(&mut section);
-            is_there |= name == wanted;
-            continue;
-        }
-        // Entries of `DEFAULT` apply to every section.
-        if section != wanted && section != "DEFAULT" {
-            continue;
-        }
-        if line.starts_with([' ', '\t'])
-            && let Some((_, value)) = found.last_mut()
-        {
-            value.push('\n');
-            value.push_str(code);
-            continue;
-        }
-        let (name, value) = code.split_once(['=', ':']).unwrap_or((code, ""));
-        let name = name.trim();
-        let name = if case_sensitive { name.to_owned() } else { name.to_lowercase() };
-        found.push((name, value.trim().to_owned()));
-    }
-    is_there.then_some(found)
+    // Entries of `DEFAULT` apply to every section.
+    let applies = |name: Option<&str>| [wanted, "DEFAULT"].contains(&name.unwrap_or_default());
+    let sections = Dialect::lookup(case_sensitive).parse_matching(text, applies);
+    let exists = sections.iter().any(|section| section.name.unwrap_or_default() == wanted);
+    exists.then(|| sections.into_iter().flat_map(|section| section.entries).collect())
 }
 
 #[cfg(test)]
