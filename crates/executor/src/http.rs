@@ -133,7 +133,7 @@ async fn knock(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
     const TRIES: usize = 20;
     for copy in std::iter::from_fn(|| request.try_clone()).take(TRIES) {
         match copy.send().await {
-            Err(error) if error.is_connect() && reason(&error).contains("refused") => {}
+            Err(error) if error.is_connect() && k3sup_rs_http::is_refused(&error) => {}
             answer => return answer,
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -143,11 +143,7 @@ async fn knock(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
 
 /// Returns the root cause of `error`. The top-level message says only that the request failed.
 fn reason(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    if error.is_timeout() { "timed out".to_owned() } else { cause.to_string() }
+    if error.is_timeout() { "timed out".to_owned() } else { k3sup_rs_http::root_cause(error) }
 }
 
 fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
@@ -155,12 +151,9 @@ fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
         0 => TIMEOUT_DEFAULT,
         millis => Duration::from_millis(millis),
     };
-    let mut builder = Client::builder()
-        .tls_backend_preconfigured(tls(request, url.scheme() == "https")?)
-        .redirect(reqwest::redirect::Policy::none())
+    let mut builder = k3sup_rs_http::direct_builder(tls(request, url.scheme() == "https")?)
         .connect_timeout(limit)
-        .read_timeout(limit)
-        .no_proxy();
+        .read_timeout(limit);
     if let Some(path) = &request.unix_socket {
         builder = builder.unix_socket(PathBuf::from(path));
     } else if let Some(proxy) = proxy(request, url) {
@@ -187,10 +180,7 @@ fn proxy(request: &HttpRequest, url: &Url) -> Option<Result<reqwest::Proxy, Stri
 /// Builds a TLS configuration that trusts the host's root certificates and the CAs that the task
 /// specifies.
 fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
-    if needed {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
+    let mut roots = if needed { k3sup_rs_http::system_roots().0 } else { RootCertStore::empty() };
     let read = |path: &str| {
         std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };
@@ -210,11 +200,7 @@ fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
         let config = client_believing_anybody(shown, &[]).map_err(show)?;
         return Ok(Arc::unwrap_or_clone(config));
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots);
+    let builder = k3sup_rs_http::tls_builder(roots).map_err(|error| error.to_string())?;
     Ok(match shown {
         Some(shown) => builder.with_client_cert_resolver(shown),
         None => builder.with_no_client_auth(),

@@ -4,7 +4,6 @@
 //! kubectl is the fallback for a kubeconfig or certificate that only it can parse. Errors use
 //! kubectl's wording in both cases.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,11 +110,7 @@ impl Endpoint {
             key: Secret::new(pem(user, "client-key")?),
         };
         let tls = tls::client(&pem(cluster, "certificate-authority")?, Some(&pair), &[]).ok()?;
-        let client = Client::builder()
-            .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
-            .http1_only()
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
+        let client = k3sup_rs_http::direct_builder(Arc::unwrap_or_clone(tls))
             .timeout(TIMEOUT);
         let url = cluster.get("server")?.as_str()?.trim_end_matches('/').to_owned();
         Some(Self { client: client.build().ok()?, url })
@@ -138,7 +133,7 @@ impl Endpoint {
             Err(error) if error.is_timeout() => {
                 return Err("the request to the API server timed out".to_owned());
             }
-            Err(error) if is_refused(&error) => {
+            Err(error) if k3sup_rs_http::is_refused(&error) => {
                 return Err(format!("the connection to the server {} was refused", self.url));
             }
             Err(error) if error.is_connect() => return Ok(None),
@@ -155,12 +150,4 @@ impl Endpoint {
         let reason = field("reason").unwrap_or(status.as_str());
         Err(format!("{SERVER_ERROR} ({reason}): {}", field("message").unwrap_or(text.trim())))
     }
-}
-
-/// Returns whether the connection was refused.
-fn is_refused(error: &reqwest::Error) -> bool {
-    let first: &(dyn std::error::Error + 'static) = error;
-    std::iter::successors(Some(first), |cause| cause.source())
-        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
-        .any(|cause| cause.kind() == ErrorKind::ConnectionRefused)
 }

@@ -4,21 +4,15 @@
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use etcetera::BaseStrategy;
-use http::{Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use http::{StatusCode, Uri, header};
 use k3sup_rs_core::digest::Sha256;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
+use k3sup_rs_http::root_cause;
+use reqwest::{Client, Response};
+use rustls::RootCertStore;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 /// The timeout for connecting, and for each chunk of a response.
 const STEP_TIME: Duration = Duration::from_secs(60);
@@ -70,7 +64,7 @@ fn failed(url: &str, reason: impl ToString) -> DownloadError {
 
 /// Downloads and caches K3s releases.
 pub(super) struct Downloads {
-    tls: TlsConnector,
+    client: Client,
     cache: PathBuf,
 }
 
@@ -78,12 +72,10 @@ impl Downloads {
     /// Creates a downloader that trusts the system's root certificates, which `SSL_CERT_FILE` can
     /// override.
     pub(super) fn new() -> Result<Self, DownloadError> {
-        let found = rustls_native_certs::load_native_certs();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(found.certs);
+        let (roots, errors) = k3sup_rs_http::system_roots();
         if roots.is_empty() {
             let mut why = "the control node has no trusted root certificates".to_owned();
-            for error in found.errors {
+            for error in errors {
                 let _ = write!(why, "; {error}");
             }
             return Err(DownloadError::Setup(why));
@@ -94,13 +86,16 @@ impl Downloads {
     }
 
     fn with(roots: RootCertStore, cache: PathBuf) -> Result<Self, DownloadError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+        let tls = k3sup_rs_http::tls_builder(roots)
             .map_err(|error| DownloadError::Setup(error.to_string()))?
-            .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Self { tls: TlsConnector::from(Arc::new(config)), cache })
+        // Requests are few and far apart, so an idle connection would only go stale.
+        let client = k3sup_rs_http::direct_builder(tls)
+            .user_agent(k3sup_rs_http::USER_AGENT)
+            .pool_max_idle_per_host(0)
+            .build()
+            .map_err(|error| DownloadError::Setup(root_cause(&error)))?;
+        Ok(Self { client, cache })
     }
 
     /// Resolves a channel to a version, which is the last path segment of its redirect target.
@@ -156,13 +151,21 @@ impl Downloads {
 
     /// Returns the SHA-256 of `file` from a list in `sha256sum` format.
     async fn checksum(&self, url: &str, file: &str) -> Result<String, DownloadError> {
-        let body =
-            http_body_util::Limited::new(self.follow(url).await?.into_body(), SUMS_BYTES_MAX);
-        let collected = timeout(STEP_TIME, body.collect()).await;
-        let bytes = collected
-            .map_err(|_| failed(url, "the request timed out"))?
-            .map_err(|error| failed(url, error))?
-            .to_bytes();
+        let mut response = self.follow(url).await?;
+        let read = async {
+            let mut bytes = Vec::new();
+            while let Some(chunk) =
+                response.chunk().await.map_err(|error| failed(url, root_cause(&error)))?
+            {
+                if bytes.len() + chunk.len() > SUMS_BYTES_MAX {
+                    return Err(failed(url, "length limit exceeded"));
+                }
+                bytes.extend_from_slice(&chunk);
+            }
+            Ok(bytes)
+        };
+        let bytes =
+            timeout(STEP_TIME, read).await.map_err(|_| failed(url, "the request timed out"))??;
         let text = String::from_utf8_lossy(&bytes);
         let of_file = |line: &str| {
             let (sum, name) = line.split_once(char::is_whitespace)?;
@@ -180,23 +183,22 @@ impl Downloads {
         file: &mut std::fs::File,
         path: &Path,
     ) -> Result<String, DownloadError> {
-        let mut body = self.follow(url).await?.into_body();
+        let mut response = self.follow(url).await?;
         let mut hasher = Sha256::default();
         loop {
-            let frame = timeout(STEP_TIME, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| failed(url, "the download stalled"))? else {
+            let chunk = timeout(STEP_TIME, response.chunk()).await;
+            let chunk = chunk.map_err(|_| failed(url, "the download stalled"))?;
+            let Some(bytes) = chunk.map_err(|error| failed(url, root_cause(&error)))? else {
                 return Ok(hex::encode(hasher.finalize()));
             };
-            let frame = frame.map_err(|error| failed(url, error))?;
-            let Some(bytes) = frame.data_ref() else { continue };
-            hasher.update(bytes);
-            let written = file.write_all(bytes);
+            hasher.update(&bytes);
+            let written = file.write_all(&bytes);
             written.map_err(|source| DownloadError::Io { path: path.to_owned(), source })?;
         }
     }
 
     /// Requests `url` and follows redirects.
-    async fn follow(&self, url: &str) -> Result<Response<Incoming>, DownloadError> {
+    async fn follow(&self, url: &str) -> Result<Response, DownloadError> {
         let mut at = url.to_owned();
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.ask(&at).await?;
@@ -214,39 +216,21 @@ impl Downloads {
         Err(failed(url, "too many redirects"))
     }
 
-    async fn ask(&self, url: &str) -> Result<Response<Incoming>, DownloadError> {
-        timeout(STEP_TIME, self.exchange(url))
+    /// Sends one request. Every redirect target passes through here, so none can use plain HTTP.
+    async fn ask(&self, url: &str) -> Result<Response, DownloadError> {
+        let uri: Uri = url.parse().map_err(|error| failed(url, error))?;
+        if uri.scheme_str() != Some("https") || uri.host().is_none() {
+            return Err(failed(url, "only https:// URLs are supported"));
+        }
+        timeout(STEP_TIME, self.client.get(url).send())
             .await
             .map_err(|_| failed(url, "the request timed out"))?
-    }
-
-    async fn exchange(&self, url: &str) -> Result<Response<Incoming>, DownloadError> {
-        let uri: Uri = url.parse().map_err(|error| failed(url, error))?;
-        let (Some("https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
-            return Err(failed(url, "only https:// URLs are supported"));
-        };
-        let bare = host.trim_matches(['[', ']']).to_owned();
-        let stream = TcpStream::connect((bare.as_str(), uri.port_u16().unwrap_or(443))).await;
-        let stream = stream.map_err(|error| failed(url, error))?;
-        let name = ServerName::try_from(bare).map_err(|error| failed(url, error))?;
-        let stream = self.tls.connect(name, stream).await.map_err(|error| failed(url, error))?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| failed(url, error))?;
-        // The connection ends with the response body, which reports any error.
-        tokio::spawn(connection);
-        let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::get(path)
-            .header(header::HOST, uri.authority().map_or(host, |authority| authority.as_str()))
-            .header(header::USER_AGENT, concat!("k3sup-rs/", env!("CARGO_PKG_VERSION")))
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| failed(url, error))?;
-        sender.send_request(request).await.map_err(|error| failed(url, error))
+            .map_err(|error| failed(url, root_cause(&error)))
     }
 }
 
 /// Returns the target of a redirect.
-fn location(answer: &Response<Incoming>) -> Option<String> {
+fn location(answer: &Response) -> Option<String> {
     if !answer.status().is_redirection() {
         return None;
     }

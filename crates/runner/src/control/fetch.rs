@@ -1,10 +1,9 @@
 //! HTTP requests for the `url` lookup.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use k3sup_rs_ansible::template::Request;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
 /// Sends the request on a separate thread, because template rendering is synchronous.
 pub(super) fn fetch(request: &Request) -> Result<Vec<u8>, String> {
@@ -33,10 +32,9 @@ async fn answer(request: &Request) -> Result<Vec<u8>, String> {
         let error = error.without_url();
         std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
     };
-    let client = reqwest::Client::builder()
-        .tls_backend_preconfigured(trust(request.check_certificate)?)
+    let client = k3sup_rs_http::builder(trust(request.check_certificate)?)
         .timeout(Duration::from_secs(request.timeout))
-        .user_agent(concat!("k3sup-rs/", env!("CARGO_PKG_VERSION")))
+        .user_agent(k3sup_rs_http::USER_AGENT)
         .build()
         .map_err(failed)?;
     let mut call = client.get(&request.url);
@@ -61,11 +59,7 @@ fn trust(check: bool) -> Result<ClientConfig, String> {
                 .to_owned(),
         );
     }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
+    let (roots, _) = k3sup_rs_http::system_roots();
+    let builder = k3sup_rs_http::tls_builder(roots).map_err(|error| error.to_string())?;
+    Ok(builder.with_no_client_auth())
 }

@@ -55,8 +55,7 @@ impl Connector {
     pub(super) fn new(config: &S3Config) -> Result<Self, S3Error> {
         let bad = |error: reqwest::Error| S3Error::Settings(k3sup_rs_core::error::chain(&error));
         let tls = tls(config)?;
-        let mut bucket = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls.clone())
+        let mut bucket = k3sup_rs_http::builder(tls.clone())
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(ANSWER_TIMEOUT / 2);
         #[cfg(target_os = "linux")]
@@ -71,8 +70,7 @@ impl Connector {
         } else if !config.proxy.is_empty() {
             bucket = bucket.proxy(reqwest::Proxy::all(&config.proxy).map_err(bad)?);
         }
-        let cloud = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
+        let cloud = k3sup_rs_http::builder(tls)
             .connect_timeout(CLOUD_TIMEOUT)
             .no_proxy();
         let line = |http: reqwest::ClientBuilder, patience: Duration| {
