@@ -10,6 +10,7 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
 use k3sup_rs_store::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::errors::ApiError;
 use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use tonic::{Code, Status};
@@ -95,7 +96,7 @@ async fn compact(mut client: Client, revision: i64) -> Result<(), Status> {
     match client.kv.compact(pb::CompactionRequest { revision, physical: true }).await {
         // etcd returns this error only after the member has finished the earlier compaction
         // (`updateCompactRev` in `mvcc/kvstore.go`).
-        Err(status) if status.message().contains("has been compacted") => Ok(()),
+        Err(status) if status.message().contains(ApiError::COMPACTED.text()) => Ok(()),
         other => other.map(drop),
     }
 }

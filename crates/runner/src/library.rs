@@ -64,10 +64,15 @@ impl Directory {
 pub struct Found {
     /// The file.
     pub file: SourceFile,
-    /// `built in`, or the file's path.
+    /// [`Self::BUILT_IN`], or the file's path.
     pub origin: String,
     /// Whether the file overrides a built-in one with different content.
     pub replaces: bool,
+}
+
+impl Found {
+    /// The origin of a file that is compiled into the binary.
+    pub const BUILT_IN: &'static str = "built in";
 }
 
 impl Library {
@@ -278,7 +283,7 @@ impl Library {
                 text: (*text).to_owned(),
                 directory: String::new(),
             },
-            origin: "built in".to_owned(),
+            origin: Found::BUILT_IN.to_owned(),
             replaces: false,
         });
         for directory in &self.directories {

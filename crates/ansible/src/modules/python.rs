@@ -31,6 +31,9 @@ echo "no Python on the host" >&2
 exit 127
 "#;
 
+/// The last line that [`LAUNCH`] prints if it finds no interpreter.
+const NO_PYTHON: &str = "no Python on the host";
+
 /// Runs a module as Ansible does: as `__main__`, with its arguments where `AnsibleModule` expects
 /// them.
 const PROGRAM: &str = r"
@@ -264,7 +267,7 @@ fn understand(result: &mut Map<String, Json>, output: &Output) {
         let errors = text(&output.stderr);
         let last = errors.lines().last().unwrap_or_default();
         let why = match output.status {
-            127 if last == "no Python on the host" => {
+            127 if last == NO_PYTHON => {
                 "the module requires Python, which the host does not have: install \
                      python3 on the host"
                     .to_owned()
@@ -308,6 +311,7 @@ mod tests {
         let result = understood(noisy, "", 0);
         assert_eq!((&result["greeting"], &result["changed"]), (&"hello".into(), &false.into()));
         assert!(!result.contains_key("invocation"));
+        assert!(LAUNCH.contains(NO_PYTHON));
         let none = understood("", "no Python on the host\n", 127);
         assert!(none["msg"].as_str().unwrap().contains("install python3"));
         let broken = understood("", "Traceback\nImportError: No module named docker\n", 1);

@@ -119,7 +119,7 @@ pub fn read_vars(
     // As in Ansible, the last value of a duplicate key wins, because users cannot fix third-party
     // roles.
     let (document, mut findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
-    findings.retain(|finding| !finding.message.starts_with("duplicate key"));
+    findings.retain(|finding| !finding.is_duplicate_key());
     let document = document.filter(|_| findings.is_empty()).ok_or(findings)?;
     match document.root().to_json() {
         Json::Object(map) => Ok(map),

@@ -391,7 +391,7 @@ fn tried_again<T>(
         let before = forgiven.map(|(wanted, _)| wanted);
         let mut wanted = before.unwrap_or_default();
         wanted.times |= says("- operator");
-        wanted.growing |= says("cannot be mutated here");
+        wanted.growing |= says(super::methods::IMMUTABLE);
         let is_undefined = error.kind == ErrorKind::Undefined;
         wanted.passed |= is_undefined && before.is_some();
         let is_forgivable = is_undefined || says("% operator");

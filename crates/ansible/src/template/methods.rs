@@ -6,6 +6,10 @@ use minijinja::{Error, ErrorKind, State};
 use super::changeable::CHANGING;
 use super::filters::{invalid, items_of, pairs_of, text_of};
 
+/// The part of an error message by which the engine recognizes an attempt to mutate a value.
+/// `MiniJinja` has no error kind for it.
+pub(super) const IMMUTABLE: &str = "cannot be mutated here";
+
 /// Calls `method` on one of the engine's built-in values.
 pub(super) fn call(
     state: &mut State<'_, '_>,
@@ -135,7 +139,7 @@ fn mapping(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> 
     match method {
         "copy" => Ok(Value::from_pairs(pairs_of(value)?)),
         _ if CHANGING.contains(&method) => {
-            Err(invalid("a mapping cannot be mutated here; use `| combine(…)`"))
+            Err(invalid(format!("a mapping {IMMUTABLE}; use `| combine(…)`")))
         }
         "has_key" => {
             let (key,): (&Value,) = from_args(args)?;
@@ -160,7 +164,7 @@ fn list(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
         }
         "copy" => items_of(value).map(Value::from),
         _ if CHANGING.contains(&method) => Err(invalid(format!(
-            "a list cannot be mutated here with `.{method}()`; use `+ […]` or a filter"
+            "a list {IMMUTABLE} with `.{method}()`; use `+ […]` or a filter"
         ))),
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+/// The start of the message about a repeated key.
+pub(super) const DUPLICATE_KEY: &str = "duplicate key";
+
 /// A position in a named file. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
@@ -73,6 +76,11 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// Returns whether this finding reports a repeated key in a mapping.
+    pub fn is_duplicate_key(&self) -> bool {
+        self.message.starts_with(DUPLICATE_KEY)
+    }
+
     /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
 
 use super::encoding::decode;
-use super::finding::{Finding, Mark};
+use super::finding::{DUPLICATE_KEY, Finding, Mark};
 use super::node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
 use super::scalar;
 use crate::limits::YAML_BYTES_MAX;
@@ -196,7 +196,7 @@ impl Builder {
             && let Some(first_line) = map.seen.insert(Arc::clone(&key), mark.line)
         {
             self.findings.push(
-                mark.finding(format!("duplicate key `{text}`, first given on line {first_line}")),
+                mark.finding(format!("{DUPLICATE_KEY} `{text}`, first given on line {first_line}")),
             );
         }
         map.key = Some((key, mark));

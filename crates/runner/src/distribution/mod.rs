@@ -63,7 +63,7 @@ pub(crate) fn playbook(
         return Ok(playbook);
     }
     let playbook = library.playbook(name).map_err(bad_input)?;
-    if playbook.origin == "built in" {
+    if playbook.origin == Found::BUILT_IN {
         let reason = format!("{name} is not available for `distribution: {folder}`");
         return Err(bad_input(reason)
             .hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
