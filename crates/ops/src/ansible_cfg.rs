@@ -1,4 +1,4 @@
-//! `ansible.cfg`: where a project keeps its roles, collections and inventory, and how it logs in.
+//! Reads `ansible.cfg`: a project's role, collection and inventory paths, and its login settings.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,13 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::Asked;
 use k3sup_rs_runner::{PlayDefaults, Shared};
 
-/// Where Ansible looks for roles when nobody says where.
+/// Ansible's default search path for roles.
 const ROLES: &str = "~/.ansible/roles:/usr/share/ansible/roles:/etc/ansible/roles";
 
-/// Where it looks for collections.
+/// Ansible's default search path for collections.
 const COLLECTIONS: &str = "~/.ansible/collections:/usr/share/ansible/collections";
 
-/// What counts here of an `ansible.cfg` and of Ansible's environment.
+/// The supported settings of `ansible.cfg` and of Ansible's environment variables.
 #[derive(Clone, Debug, Default)]
 pub struct AnsibleConfig {
     roles: Vec<String>,
@@ -23,20 +23,21 @@ pub struct AnsibleConfig {
     pub inventory: Option<PathBuf>,
     /// A file with a vault password, or a program that prints one.
     pub vault_password_file: Option<PathBuf>,
-    /// What plays do that do not say otherwise.
+    /// The defaults for plays.
     pub plays: PlayDefaults,
-    /// Who logs in where the inventory does not say.
+    /// The login user for hosts whose inventory sets none.
     pub remote_user: Option<String>,
-    /// The key to log in with where the inventory does not say.
+    /// The private key for hosts whose inventory sets none.
     pub private_key_file: Option<String>,
     host_key_checking: Option<bool>,
 }
 
 impl AnsibleConfig {
-    /// The one that Ansible would take: `ANSIBLE_CONFIG`, here, at home, the machine's.
+    /// Loads the file that Ansible would use: `ANSIBLE_CONFIG`, then the one in the current
+    /// directory, the home directory, or `/etc/ansible`.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the file cannot be read.
     pub fn find() -> Result<Self, Failure> {
         let named = std::env::var_os("ANSIBLE_CONFIG").map(PathBuf::from);
         let here = PathBuf::from("ansible.cfg");
@@ -58,7 +59,8 @@ impl AnsibleConfig {
         Ok(config)
     }
 
-    /// Understands `text`, whose paths are relative to `directory`; the environment wins.
+    /// Parses `text`, whose paths are relative to `directory`. Environment variables take
+    /// precedence.
     fn read(text: &str, directory: &Path, environment: impl Fn(&str) -> Option<String>) -> Self {
         let settings = settings(text);
         let said = |names: &[&str], variable: &str| {
@@ -76,7 +78,7 @@ impl AnsibleConfig {
         };
         let text = |name: &str, variable: &str| said(&[name], variable).map(|(text, _)| text);
         let inventory = said(&["defaults.inventory", "defaults.hostfile"], "ANSIBLE_INVENTORY");
-        // Several are given one by one with -i.
+        // Only the first inventory is used; several must be passed with separate -i options.
         let inventory = inventory.and_then(|(text, written)| {
             text.split(',').find(|path| !path.trim().is_empty()).map(|path| place(path, written))
         });
@@ -104,34 +106,35 @@ impl AnsibleConfig {
             remote_user: text("defaults.remote_user", "ANSIBLE_REMOTE_USER"),
             private_key_file: key
                 .map(|(path, written)| place(&path, written).to_string_lossy().into_owned()),
-            // Only who says so clearly has no key checked.
+            // Host key checking is disabled only by an explicit false value.
             host_key_checking: keys.map(|text| text.trim().is_empty() || is_yes(&text)),
         }
     }
 
-    /// Where roles and collections are beside those of the playbook.
+    /// Returns the search paths for roles and collections, in addition to the playbook's own.
     pub fn shared(&self) -> Shared {
         Shared { roles: self.roles.clone(), collections: self.collections.clone() }
     }
 
-    /// `asked` with what the file says of logging in.
+    /// Returns `asked` with the configured login settings applied.
     pub fn login(&self, asked: Asked) -> Asked {
         Asked {
             user: self.remote_user.clone(),
             private_key_file: self.private_key_file.clone(),
-            // Unknown keys are learned unless a person wants them checked or wants none of it.
+            // Unknown host keys are accepted and recorded unless the user enforces or disables
+            // checking.
             host_keys: self.host_key_checking.filter(|checks| !checks).map(|_| HostKeys::Off),
             ..asked
         }
     }
 }
 
-/// Whether a setting is on: all but what says no.
+/// Returns whether a setting is enabled, which is any value that is neither empty nor false.
 fn is_yes(text: &str) -> bool {
     !matches!(text.trim().to_ascii_lowercase().as_str(), "false" | "no" | "off" | "0" | "")
 }
 
-/// `section.key` and values of a file in Ansible's INI form.
+/// Parses a file in Ansible's INI format into a map from `section.key` to value.
 fn settings(text: &str) -> BTreeMap<String, String> {
     let mut section = String::new();
     let mut settings = BTreeMap::new();
@@ -141,7 +144,7 @@ fn settings(text: &str) -> BTreeMap<String, String> {
         } else if !line.starts_with(['#', ';'])
             && let Some((key, value)) = line.split_once('=')
         {
-            // Only a semicolon behind a blank begins a remark.
+            // Only a semicolon after a space starts an inline comment.
             let value = value.split(" ;").next().unwrap_or_default().trim();
             settings.insert(format!("{section}.{}", key.trim()), value.to_owned());
         }
@@ -149,7 +152,7 @@ fn settings(text: &str) -> BTreeMap<String, String> {
     settings
 }
 
-/// `path` with the home directory for `~`.
+/// Expands a leading `~/` in `path` to the home directory.
 fn home(path: &str) -> PathBuf {
     let rest = path.strip_prefix("~/").zip(std::env::var_os("HOME"));
     rest.map_or_else(|| PathBuf::from(path), |(rest, home)| Path::new(&home).join(rest))

@@ -1,4 +1,5 @@
-//! The client bundle: what it takes to reach the cluster's store, fetched from a server.
+//! Fetches the client bundle from a server: the certificates and endpoints for connecting to the
+//! cluster's store.
 
 use std::path::Path;
 
@@ -12,8 +13,8 @@ use k3sup_rs_ssh::Session;
 
 use crate::{cluster_state, server};
 
-/// Name of each file in the bundle, and where it comes from on a server, under its data directory.
-/// The first that is there counts.
+/// The name of each file in the bundle, and its source relative to a server's data directory. The
+/// first source that exists is used.
 const FILES: [(&str, &str); 4] = [
     ("ca.crt", "server/tls/server-ca-bundle.crt"),
     ("ca.crt", "server/tls/server-ca.crt"),
@@ -24,12 +25,13 @@ const FILES: [(&str, &str); 4] = [
 /// Largest file of the bundle, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// Fetches the bundle from a server that answers, with the endpoints of all members.
+/// Fetches the bundle from a responding server, with the endpoints of all members.
 pub async fn refresh(inventory: &Inventory, reach: &Reach) -> Result<(), Failure> {
     let mut server = server::find_active(inventory, reach).await?;
     let mut endpoints: Vec<String> =
         server.view.members.iter().flat_map(|member| member.client_urls.clone()).collect();
-    // Loopback is for the servers themselves. A lab's addresses are loopback, too, but not this.
+    // Only the servers themselves can use 127.0.0.1. Lab hosts also have loopback addresses, but
+    // never this one.
     endpoints.retain(|url| !url.starts_with("https://127.0.0.1:"));
     let name = &inventory.cluster_name;
     fetch(name, server.session.as_mut(), &server.layout, &endpoints).await
@@ -75,14 +77,14 @@ fn failed(reason: &str) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot fetch the client bundle: {reason}"))
 }
 
-/// What `etcdctl` reads, for `. etcdctl.env`.
+/// Returns the shell script `etcdctl.env`, which sets the environment variables of `etcdctl`.
 fn environment(dir: &Path, endpoints: &[String]) -> String {
     let file = |name: &str| shell_words::quote(&dir.join(name).to_string_lossy()).into_owned();
     format!(
         "# Written by k3sup-rs. Use it as: . {}\nexport ETCDCTL_API=3\nexport ETCDCTL_ENDPOINTS={}\n\
          export ETCDCTL_CACERT={}\nexport ETCDCTL_CERT={}\nexport ETCDCTL_KEY={}\n",
         file("etcdctl.env"),
-        // Servers report these, and a shell runs the file.
+        // Quoted because the endpoints come from the servers and a shell sources the file.
         shell_words::quote(&endpoints.join(",")),
         file("ca.crt"),
         file("client.crt"),

@@ -88,7 +88,7 @@ async fn read(
     match answers.into_iter().next() {
         Some(Ok(Observed::Measured(Measured::Certificates(views)))) => Ok(views),
         Some(Err(error)) => Err(error.to_string()),
-        _ => Err("the executor answers something else".to_owned()),
+        _ => Err("unexpected reply to the certificate listing".to_owned()),
     }
 }
 
@@ -115,9 +115,11 @@ fn reject_pinned_ca(inventory: &Inventory) -> Result<(), Failure> {
     let Some(token) = &inventory.token else { return Ok(()) };
     if Token::parse(token.expose()).is_ok_and(|token| token.ca_hash.is_some()) {
         let message =
-            "the inventory has the token in the full form, whose first part is the CA's hash";
+            "cannot rotate the CA: the inventory has the token in its full form, which \
+                 pins the hash of the current CA";
         return Err(Failure::new(ExitCode::BadInput, message)
-            .hint("give only what stands behind `::server:`; the rest is put before it"));
+            .hint("keep only the part after `::server:` in the inventory; the prefix is added \
+                 automatically"));
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! What the control machine keeps of each cluster: its token and the client bundle, all 0600 under
-//! `$XDG_CONFIG_HOME/k3sup-rs/clusters/NAME`.
+//! Per-cluster state on the control node: the token and the client bundle, stored with mode 0600
+//! under `$XDG_CONFIG_HOME/k3sup-rs/clusters/NAME`.
 
 use std::path::{Path, PathBuf};
 
@@ -10,25 +10,25 @@ use k3sup_rs_core::pki::files;
 use k3sup_rs_core::pki::token::generate_password;
 use k3sup_rs_core::secret::Secret;
 
-/// The directory of the cluster `name`.
+/// Returns the state directory of the cluster `name`.
 pub fn directory(name: &str) -> Result<PathBuf, Failure> {
     let base = etcetera::choose_base_strategy()
         .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))?;
     Ok(base.config_dir().join("k3sup-rs/clusters").join(name))
 }
 
-/// Where the token of the cluster is kept when the inventory has none.
+/// Returns the file that stores the cluster's token when the inventory has none.
 pub fn token_file(name: &str) -> Result<PathBuf, Failure> {
     Ok(directory(name)?.join("token"))
 }
 
-/// Where a new token waits until all hosts have it.
+/// Returns the file that stores a new token until all hosts have it.
 fn next_token_file(name: &str) -> Result<PathBuf, Failure> {
     Ok(directory(name)?.join("token.next"))
 }
 
-/// The token that a rotation under way is about, else `given`, else a new one; kept before any host
-/// is touched, so that it is not lost with the run.
+/// Returns the token of an unfinished rotation, else `given`, else a generated one. The token is
+/// stored before any host is changed, so that it survives an interrupted run.
 pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
     let path = next_token_file(name)?;
     let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
@@ -37,7 +37,7 @@ pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Fa
         (Some(kept), Some(given)) if kept != given => {
             let message = format!("a rotation to another token is unfinished ({})", path.display());
             Err(Failure::new(ExitCode::Refused, message)
-                .hint("end it first: the same command without --new-token-file"))
+                .hint("finish that rotation first: run the same command without --new-token-file"))
         }
         (Some(kept), _) => Ok(kept),
         (None, given) => {
@@ -54,12 +54,12 @@ pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Fa
     }
 }
 
-/// Puts the new token in the place of the old one, which is kept beside it; says where.
+/// Replaces the stored token with the new one, and returns the path of the old token's backup.
 pub(crate) fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
     let (path, next) = (token_file(name)?, next_token_file(name)?);
     let old = path.with_file_name(format!("token.old-{}", crate::journal::now_unix_s()));
     match std::fs::rename(&path, &old) {
-        // An earlier attempt ended here.
+        // An earlier attempt was interrupted after this rename.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         other => other.map_err(|error| io_failure(&path, &error))?,
     }
@@ -67,24 +67,24 @@ pub(crate) fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
     Ok(old)
 }
 
-/// The token that the inventory names, else the one that is kept; `None` when there is neither.
+/// Returns the inventory's token, else the stored one, or `None` if there is neither.
 pub fn known_token(inventory: &Inventory) -> Result<Option<Secret>, Failure> {
     if inventory.token.is_some() {
         return Ok(inventory.token.clone());
     }
     let next = next_token_file(&inventory.cluster_name)?;
     if next.exists() {
-        let message = "a rotation of the token is unfinished: some hosts may have the new one";
+        let message = "a token rotation is unfinished: some hosts may already have the new token";
         return Err(Failure::new(ExitCode::Refused, message)
-            .hint("end it: `k3sup-rs token rotate` with the same inventory"));
+            .hint("finish it: run `k3sup-rs token rotate` with the same inventory"));
     }
     let path = token_file(&inventory.cluster_name)?;
     let text = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     Ok(text.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim())))
 }
 
-/// As [`known_token`]; when there is none it is made, kept, and never overwritten afterwards: a
-/// cluster's backups are worthless without it.
+/// Like [`known_token`], but generates and stores a token if there is none. That token is never
+/// overwritten, because the cluster's backups are unusable without it.
 pub fn token(inventory: &Inventory) -> Result<Secret, Failure> {
     if let Some(token) = known_token(inventory)? {
         return Ok(token);
@@ -98,7 +98,7 @@ pub fn token(inventory: &Inventory) -> Result<Secret, Failure> {
     Ok(token)
 }
 
-/// Takes the CA's hash out of the token that is kept: the cluster is about to get another CA.
+/// Removes the CA hash from the stored token, before the cluster gets a new CA.
 pub(crate) fn forget_ca(name: &str) -> Result<(), Failure> {
     let path = token_file(name)?;
     let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
@@ -109,18 +109,18 @@ pub(crate) fn forget_ca(name: &str) -> Result<(), Failure> {
         .map_err(|error| io_failure(&path, &error))
 }
 
-/// Makes the cluster's directory, 0700.
+/// Creates the cluster's state directory with mode 0700.
 pub fn private_directory(name: &str) -> Result<PathBuf, Failure> {
     let dir = directory(name)?;
     files::private_directory(&dir).map_err(|error| io_failure(&dir, &error))?;
     Ok(dir)
 }
 
-/// An I/O error with the path it is about.
+/// Converts an I/O error on `path` into a failure.
 pub fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
     let failure = Failure::new(ExitCode::Error, format!("{}: {error}", path.display()));
     if error.kind() == std::io::ErrorKind::NotFound {
         return failure;
     }
-    failure.hint("make it readable and writable for you alone")
+    failure.hint("make it readable and writable by your user only")
 }

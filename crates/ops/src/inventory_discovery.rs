@@ -6,26 +6,27 @@ use k3sup_rs_core::error::Failure;
 
 use crate::ansible_cfg::AnsibleConfig;
 
-/// What inventories are called, in the order in which they are looked for.
+/// The names of inventories, in search order.
 const NAMES: [&str; 3] = ["inventory", "inventories", "hosts"];
 
-/// Endings of files that are no inventories.
+/// The extensions of files that are not inventories.
 const NOT_INVENTORIES: [&str; 9] =
     ["md", "txt", "cfg", "bak", "orig", "retry", "toml", "example", "sample"];
 
-/// What lies beside inventories.
+/// The variable directories that sit next to inventories.
 const BESIDE: [&str; 2] = ["group_vars", "host_vars"];
 
-/// What was found.
+/// The result of searching a directory for an inventory.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// This one.
+    /// Exactly one inventory.
     One(PathBuf),
-    /// Any of these.
+    /// Several candidates.
     Several(Vec<PathBuf>),
 }
 
-/// The inventory of `directory`: the one that `ansible.cfg` names, else the first by name.
+/// Finds the inventory of `directory`: the one that `ansible.cfg` specifies, else the first with a
+/// conventional name.
 pub fn discover(directory: &Path) -> Result<Option<Discovery>, Failure> {
     let configured = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
     if directory.join("ansible.cfg").is_file()
@@ -56,7 +57,7 @@ fn among(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
     }
 }
 
-/// What may be an inventory in `directory`, by name.
+/// Returns the entries of `directory` that could be inventories, sorted by name.
 fn inventories(directory: &Path) -> Vec<PathBuf> {
     let may_be = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

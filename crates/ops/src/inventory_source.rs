@@ -1,5 +1,5 @@
-//! What `-i` can say beside files and programs: hosts (`ops@web1,web2`), standard input (`-`), and the outputs of
-//! Terraform or OpenTofu. Each becomes the text of an inventory.
+//! The forms of `-i` other than files and programs: a host list (`ops@web1,web2`), standard input
+//! (`-`), and the outputs of Terraform or OpenTofu. Each is converted to inventory text.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -18,20 +18,20 @@ use serde_json::{Map, Value as Json, json};
 /// The inventory that is used when none is named.
 pub const DEFAULT_INVENTORY: &str = "inventory.yaml";
 
-/// What stands for standard input.
+/// The source name that selects standard input.
 const STDIN: &str = "-";
 
-/// What names of outputs may have behind the group that they are of: `server_ips`.
+/// The suffixes that an output name may have after its group name, as in `server_ips`.
 const SUFFIXES: [&str; 6] = ["_ips", "_ip", "_ip_addresses", "_addresses", "_hosts", "_nodes"];
 
-/// Outputs that are an inventory.
+/// The names of outputs that contain a complete inventory.
 const INVENTORIES: [&str; 2] = ["inventory", "ansible_inventory"];
 
-/// Addresses in what an output says of a host, the first that is there.
+/// The keys that may hold the address in an output's host object. The first one present is used.
 const ADDRESSES: [&str; 6] =
     ["ansible_host", "public_ip", "ipv4_address", "ip", "address", "private_ip"];
 
-/// Reads inventories, with the variables beside a playbook if there is one.
+/// Reads inventories, including the variable files next to a playbook if there is one.
 pub fn read(
     sources: &[String],
     extra_vars: &[String],
@@ -49,7 +49,7 @@ pub fn read(
     Inventory::read(request).map_err(|all| failure(&all))
 }
 
-/// All findings as one failure, one line each.
+/// Combines all findings into one failure, with one line for each.
 pub fn failure(findings: &[Finding]) -> Failure {
     let text = report(findings);
     let message = match findings {
@@ -59,7 +59,7 @@ pub fn failure(findings: &[Finding]) -> Failure {
     Failure::new(ExitCode::BadInput, message)
 }
 
-/// `HOST[:PORT]`; an address of IPv6 with a port is in brackets.
+/// Parses `HOST[:PORT]`. An IPv6 address with a port must be in brackets.
 pub fn address_and_port(place: &str) -> Option<(&str, Option<u16>)> {
     if place.parse::<std::net::Ipv6Addr>().is_ok() {
         return Some((place, None));
@@ -76,7 +76,7 @@ pub fn address_and_port(place: &str) -> Option<(&str, Option<u16>)> {
     }
 }
 
-/// The texts of those `sources` that are no files, by what stands for them.
+/// Returns the inventory text of each source that is not a plain inventory file, keyed by source.
 fn texts(sources: &[String], need: Need) -> Result<BTreeMap<String, String>, Failure> {
     let mut texts = BTreeMap::new();
     for source in sources {
@@ -92,12 +92,12 @@ fn texts(sources: &[String], need: Need) -> Result<BTreeMap<String, String>, Fai
     Ok(texts)
 }
 
-/// Whether `source` names hosts: `web1,web2`, `ops@web1`.
+/// Returns whether `source` is a host list, such as `web1,web2` or `ops@web1`.
 fn is_hosts(source: &str) -> bool {
     source.contains([',', '@']) && !source.contains('/') && !Path::new(source).exists()
 }
 
-/// Hosts as an inventory. Where a cluster is wanted, they are its servers.
+/// Converts a host list to an inventory. If a cluster is required, the hosts are its servers.
 fn hosts(source: &str, need: Need) -> Result<String, Failure> {
     let mut hosts = Map::new();
     for place in source.split(',').map(str::trim).filter(|place| !place.is_empty()) {
@@ -105,10 +105,10 @@ fn hosts(source: &str, need: Need) -> Result<String, Failure> {
             Some((user, place)) => (Some(user), place),
             None => (None, place),
         };
-        // Ranges and patterns are the inventory's own.
+        // Ranges and patterns are left to the inventory parser.
         let (name, vars) = match address_and_port(place) {
             Some((address, port)) if !place.contains('[') || address.contains(':') => {
-                // An address of IPv6 is no name.
+                // An IPv6 address is not a valid inventory host name.
                 let host = address.contains(':').then_some(address);
                 let vars = [
                     ("ansible_host", host.map(Json::from)),
@@ -126,18 +126,18 @@ fn hosts(source: &str, need: Need) -> Result<String, Failure> {
         hosts.insert(name, Json::Object(vars.collect()));
     }
     if hosts.is_empty() {
-        return Err(bad(format!("-i {source}: names no host")));
+        return Err(bad(format!("-i {source}: the host list is empty")));
     }
     let group = if need == Need::Cluster { "servers" } else { "ungrouped" };
     Ok(json!({ (group): { "hosts": hosts } }).to_string())
 }
 
-/// Standard input, which can be read only once.
+/// Returns the contents of standard input, cached because it can be read only once.
 fn stdin() -> Result<&'static str, Failure> {
     static TEXT: OnceLock<Result<String, String>> = OnceLock::new();
     let read = || {
         let mut text = String::new();
-        // One byte more than is accepted: the inventory's reader says that it is too much.
+        // Read one byte more than the limit, so that the inventory parser reports the excess.
         let limit = YAML_BYTES_MAX as u64 + 1;
         let read = std::io::stdin().lock().take(limit).read_to_string(&mut text);
         read.map(|_| text).map_err(|error| error.to_string())
@@ -149,7 +149,8 @@ fn stdin() -> Result<&'static str, Failure> {
     }
 }
 
-/// A text that a program may have made: the list of an inventory program, outputs of Terraform, or an inventory.
+/// Converts program output to inventory text. Accepts the `--list` output of an inventory script,
+/// Terraform outputs, or an inventory.
 fn from_program(text: &str) -> Result<String, Failure> {
     match object(text) {
         Some(outputs) if are_outputs(&outputs) => of_outputs(&outputs),
@@ -158,12 +159,12 @@ fn from_program(text: &str) -> Result<String, Failure> {
     }
 }
 
-/// The inventory in a file of Terraform's outputs; `None`: it is another file.
+/// Returns the inventory in a file of Terraform outputs, or `None` for any other file.
 fn outputs_in(path: &Path) -> Result<Option<String>, Failure> {
     if path.extension().is_none_or(|ending| ending != "json") || !path.is_file() {
         return Ok(None);
     }
-    // Whoever reads inventories says what is wrong with the file.
+    // The inventory parser reports any problem with the file.
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
     object(&text).filter(are_outputs).map(|outputs| of_outputs(&outputs)).transpose()
 }
@@ -175,13 +176,15 @@ fn object(text: &str) -> Option<Map<String, Json>> {
     }
 }
 
-/// `terraform output -json`: each output has a value, and says whether it is sensitive.
+/// Returns whether `map` has the shape of `terraform output -json`, where each output has `value`
+/// and `sensitive`.
 fn are_outputs(map: &Map<String, Json>) -> bool {
     let is_output = |value: &Json| value.get("value").is_some() && value.get("sensitive").is_some();
     !map.is_empty() && map.values().all(is_output)
 }
 
-/// What `PROGRAM --list` prints, in the form of a file: hosts with their variables below each group.
+/// Converts the output of `PROGRAM --list` to the file format, with the hosts and their variables
+/// under each group.
 fn of_list(mut list: Map<String, Json>) -> String {
     let meta = list.remove("_meta").unwrap_or_default();
     let vars = |host: &str| {
@@ -209,7 +212,8 @@ fn of_list(mut list: Map<String, Json>) -> String {
     Json::Object(list).to_string()
 }
 
-/// Lists and maps of hosts are groups, everything else is a variable of all hosts.
+/// Converts Terraform outputs to an inventory. Lists and maps of hosts become groups, and
+/// everything else becomes a variable of all hosts.
 fn of_outputs(outputs: &Map<String, Json>) -> Result<String, Failure> {
     let value = |output: &Json| output.get("value").cloned().unwrap_or_default();
     let whole = INVENTORIES.iter().find_map(|name| outputs.get(*name));
@@ -227,7 +231,8 @@ fn of_outputs(outputs: &Map<String, Json>) -> Result<String, Failure> {
                 let group = SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
                 groups.insert(group.unwrap_or(name).to_owned(), json!({ "hosts": hosts }));
             }
-            // What is secret and not called so would be shown.
+            // Skip a sensitive value whose name does not mark it as secret, because it would not be
+            // redacted.
             None if output.get("sensitive") == Some(&true.into()) && !is_secret_name(name) => {}
             None => _ = vars.insert(name.clone(), value),
         }
@@ -241,7 +246,8 @@ fn of_outputs(outputs: &Map<String, Json>) -> Result<String, Failure> {
     Ok(Json::Object(groups).to_string())
 }
 
-/// The hosts that an output says: `["10.0.0.1"]`, `{"web1": "10.0.0.1"}`, or an object for each.
+/// Returns the hosts in an output: `["10.0.0.1"]`, `{"web1": "10.0.0.1"}`, or an object for each
+/// host.
 fn hosts_of(output: &str, value: &Json) -> Option<Map<String, Json>> {
     let singular = SUFFIXES.iter().find_map(|suffix| output.strip_suffix(suffix)).unwrap_or(output);
     let singular = singular.strip_suffix('s').unwrap_or(singular).replace('_', "-");
@@ -263,7 +269,7 @@ fn hosts_of(output: &str, value: &Json) -> Option<Map<String, Json>> {
     (!hosts.is_empty()).then_some(hosts)
 }
 
-/// The variables of a host, if `item` says where it is.
+/// Returns the variables of a host, if `item` contains its address.
 fn host_vars(item: &Json) -> Option<Json> {
     match item {
         Json::String(address) if is_address(address) => Some(json!({ "ansible_host": address })),
@@ -282,7 +288,7 @@ fn owned((key, value): (&String, &Json)) -> (String, Json) {
     (key.clone(), value.clone())
 }
 
-/// An IP address, or a name with a dot.
+/// Returns whether `text` is an IP address or a host name with a dot.
 fn is_address(text: &str) -> bool {
     let is_name = |text: &str| {
         text.contains('.')

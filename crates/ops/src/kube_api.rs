@@ -11,16 +11,18 @@ use k3sup_rs_core::pki::{KeyPairPem, tls};
 use k3sup_rs_core::secret::Secret;
 use serde_json::Value as Json;
 
-/// How long one try may take before the next server is tried: K3s gives its etcd as long to find a leader.
+/// The timeout of one attempt, after which the next server is tried. K3s gives its etcd the same
+/// time to elect a leader.
 pub(crate) const TRY: Duration = Duration::from_secs(5);
 
-/// The API server of one server, or of what stands for it.
+/// A client of one API server or load balancer.
 pub(crate) struct Api {
     http: reqwest::Client,
     pub(crate) url: String,
 }
 
-/// A client with the credentials of a kubeconfig, of which this program's own has one cluster and one user.
+/// Builds an HTTP client with the credentials of a kubeconfig. Uses the first cluster and user;
+/// generated kubeconfigs have only one of each.
 pub(crate) fn client(kubeconfig: &Json) -> Result<reqwest::Client, String> {
     let data = |path: &str| {
         let text = kubeconfig.pointer(path).and_then(Json::as_str);
@@ -44,17 +46,17 @@ pub(crate) fn client(kubeconfig: &Json) -> Result<reqwest::Client, String> {
 }
 
 impl Api {
-    /// The API at `url` (`https://host:port`).
+    /// Returns a client of the API at `url` (`https://host:port`).
     pub(crate) fn at(http: &reqwest::Client, url: &str) -> Self {
         Self { http: http.clone(), url: url.to_owned() }
     }
 
-    /// What the API has at `path`: the answer's status and what it says.
+    /// Sends a GET request for `path`, and returns the response's status and body.
     pub(crate) async fn get(&self, path: &str) -> Result<(u16, Json), String> {
         self.ask(Method::GET, path, None, TRY).await
     }
 
-    /// The status of an answer, and what it says as JSON.
+    /// Sends a request, and returns the response's status and JSON body.
     pub(crate) async fn ask(
         &self,
         method: Method,
@@ -70,7 +72,7 @@ impl Api {
         let answer = request.send().await.map_err(|error| chain(&error))?;
         let status = answer.status().as_u16();
         let body = answer.bytes().await.map_err(|error| chain(&error))?;
-        // What is not JSON says nothing but its status.
+        // A body that is not JSON is ignored; only the status counts.
         Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
 }

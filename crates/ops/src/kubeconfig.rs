@@ -55,7 +55,8 @@ pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubec
     if !distribution::describe(inventory.distribution).has_kubernetes {
         let why = "only a cluster with `distribution: k3s` has a kubeconfig";
         return Err(Failure::new(ExitCode::BadInput, why).hint(
-            "the embedded node's store is reached with the etcdctl.env that `up` names at its end",
+            "the built-in node has no Kubernetes API; connect to its store with the \
+                 etcdctl.env whose path `up` prints",
         ));
     }
     let reach = context.connector(&inventory)?;
@@ -64,7 +65,8 @@ pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubec
     Ok(Kubeconfig { context_name, document, inventory_file: named_file(&inventory) })
 }
 
-/// The kubeconfig of the first server that has one, made fit for use from here.
+/// Fetches the kubeconfig from the first server that has one, and adapts it for use on the control
+/// node.
 pub async fn fetch(
     inventory: &Inventory,
     reach: &Reach,
@@ -96,9 +98,9 @@ async fn read(reach: &Reach, host: &Host) -> Result<Json, String> {
     let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
     match session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
         Some(Ok(Observed::File(Some(bytes)))) => parsed(&path, &String::from_utf8_lossy(&bytes)),
-        Some(Ok(Observed::File(None))) => Err(format!("{path} is not there")),
+        Some(Ok(Observed::File(None))) => Err(format!("{path} does not exist")),
         Some(Err(error)) => Err(error.to_string()),
-        _ => Err("the executor answers something else".to_owned()),
+        _ => Err("unexpected reply when reading the kubeconfig".to_owned()),
     }
 }
 
@@ -109,7 +111,8 @@ fn parsed(name: &str, text: &str) -> Result<Json, String> {
     }
 }
 
-/// Where clients reach the API: what the inventory says, the only load balancer, or the server.
+/// Returns the API URL for clients: the inventory's endpoint, else the only load balancer, else the
+/// server.
 fn entry(inventory: &Inventory, host: &Host) -> String {
     let engine = Engine::new();
     let said = |expression: &str| settings::said(&engine, &host.vars, expression);
@@ -130,7 +133,7 @@ fn entry(inventory: &Inventory, host: &Host) -> String {
     settings::server_url(&name, port)
 }
 
-/// Where a host is reached.
+/// Returns the address used to connect to `host`.
 fn reached_at(host: &Host) -> String {
     match host.connection() {
         Connection::Ssh(ssh) => ssh.address.clone(),
@@ -140,7 +143,7 @@ fn reached_at(host: &Host) -> String {
     }
 }
 
-/// The file that the inventory names for it: `kubeconfig`, as in k3s-ansible.
+/// Returns the file in the inventory variable `kubeconfig`, as in k3s-ansible.
 fn named_file(inventory: &Inventory) -> Option<PathBuf> {
     let server = inventory.servers().next()?;
     let file = settings::said(&Engine::new(), &server.vars, "kubeconfig")?;
@@ -150,7 +153,7 @@ fn named_file(inventory: &Inventory) -> Option<PathBuf> {
     })
 }
 
-/// kubectl's own rule: the first file of `KUBECONFIG`, else `~/.kube/config`.
+/// Returns the file that kubectl would use: the first in `KUBECONFIG`, else `~/.kube/config`.
 fn default_file() -> Result<PathBuf, Failure> {
     let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
     if let Some(first) = std::env::split_paths(&listed).find(|path| !path.as_os_str().is_empty()) {
@@ -161,7 +164,7 @@ fn default_file() -> Result<PathBuf, Failure> {
         .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))
 }
 
-/// Merges `config` into the file at `path`, which is kept beside it as it was.
+/// Merges `config` into the file at `path`, and saves a backup of the previous contents next to it.
 pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
     let shown = path.display();
     let failed = |error: std::io::Error| Failure::new(ExitCode::Error, format!("{shown}: {error}"));
@@ -189,12 +192,12 @@ pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failur
     files::write_private(path, text_of(&new)?.as_bytes()).map_err(failed)
 }
 
-/// A kubeconfig as text.
+/// Serializes a kubeconfig as YAML.
 pub fn text_of(config: &Json) -> Result<String, Failure> {
     yaml::to_text(config).map_err(|why| Failure::new(ExitCode::Error, why))
 }
 
-/// Keeps the kubeconfig of the cluster with what else is kept of it, and says where.
+/// Stores the kubeconfig in the cluster's state directory, and returns its path.
 pub async fn keep(inventory: &Inventory, reach: &Reach) -> Result<PathBuf, Failure> {
     let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
     let config = fetch(inventory, reach, &inventory.cluster_name, None).await?;
@@ -261,7 +264,7 @@ mod tests {
         assert_eq!(
             std::fs::read_to_string(&path).unwrap(),
             "- 1\n",
-            "what is no kubeconfig is kept"
+            "an invalid kubeconfig is left unchanged"
         );
     }
 }

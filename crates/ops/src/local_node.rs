@@ -71,7 +71,8 @@ fn refused(error: &ClientError) -> Failure {
     match error {
         ClientError::Refused { status: 409, .. } => Failure { code: ExitCode::Refused, ..failure },
         ClientError::Http { .. } => {
-            failure.hint("is the node up? `--server` says where it listens, `--data-dir` who it is")
+            failure.hint("check that the node is running; `--server` sets its address and `--data-dir` \
+                 its data directory")
         }
         _ => failure,
     }

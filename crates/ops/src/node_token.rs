@@ -32,5 +32,5 @@ pub async fn read(
             return Ok(Secret::new(String::from_utf8_lossy(&token).trim()));
         }
     }
-    Err(failed(format!("there is no token in {server}")).hint("`k3sup-rs install` makes a server"))
+    Err(failed(format!("no token found in {server}")).hint("install a server with `k3sup-rs install`"))
 }

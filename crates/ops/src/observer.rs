@@ -19,7 +19,7 @@ use crate::snapshot::SnapshotEvent;
 /// Every method has a default that suits an unattended program: it shows nothing, supplies no
 /// password and declines every question.
 pub trait Observer: Send + Sync {
-    /// Reports progress in text for people. An error stops the operation.
+    /// Reports human-readable progress. An error stops the operation.
     fn progress(&self, _message: &str) -> Result<(), Failure> {
         Ok(())
     }

@@ -32,7 +32,7 @@ impl ActiveOperation {
         Ok(Self { id, purpose: what.to_owned(), break_lock: context.options.break_lock, journal })
     }
 
-    /// Notes what was done on a host, or why it was not.
+    /// Records the result of the step `what` on `host` in the journal.
     pub(crate) fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
         let (status, message) = match done {
             Ok(message) => (Status::Changed, message),
@@ -44,7 +44,7 @@ impl ActiveOperation {
         self.journal.event(&Event::Result(Box::new(result)));
     }
 
-    /// Notes how it came out, and gives that on.
+    /// Records the outcome in the journal, and returns it unchanged.
     pub(crate) fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
         let ending = match &done {
             Ok(_) => Ending::default(),
@@ -56,10 +56,10 @@ impl ActiveOperation {
         done
     }
 
-    /// Takes the operators' lock on the host of `session`, which is under `root`.
+    /// Takes the operation lock on the host of `session`, whose file system is under `root`.
     ///
     /// # Errors
-    /// Another one has it, or the host cannot be asked.
+    /// Fails if another run holds the lock, or the host is unreachable.
     pub(crate) async fn lock(
         &mut self,
         name: &str,
@@ -77,7 +77,8 @@ impl ActiveOperation {
         let refused = |error: HostError| match error.kind {
             HostErrorKind::Locked => {
                 Failure::new(ExitCode::Locked, format!("{name}: {}", error.message)).hint(
-                    "wait until that run is over; if it is not running any more, give --break-lock",
+                    "wait until that run finishes; if it is no longer running, pass \
+                         --break-lock",
                 )
             }
             _ => Failure::new(ExitCode::HostFailed, format!("{name}: {error}")),
@@ -86,7 +87,7 @@ impl ActiveOperation {
         answers.into_iter().try_for_each(|answer| answer.map(drop).map_err(refused))
     }
 
-    /// Gives it back. A host that is lost lets it run out.
+    /// Releases the lock. On an unreachable host, the lock expires instead.
     pub(crate) async fn unlock(&self, session: &mut dyn Session, root: &str) {
         let _ = session.change(vec![VerbLock::give_back(root, &self.id)]).await;
     }

@@ -252,7 +252,7 @@ fn connection_events(sink: SharedSink) -> Told {
                 Event::Upload { host, done_bytes: sent, total_bytes: total }
             }
             Progress::Learned { fingerprint } => Event::Warning {
-                message: format!("{host}: its host key is now known: {fingerprint}"),
+                message: format!("{host}: added its host key to the known hosts: {fingerprint}"),
             },
             Progress::Warning(message) => Event::Warning { message: format!("{host}: {message}") },
         };
@@ -265,12 +265,12 @@ pub fn ensure_success(summary: &RunSummary, check: bool) -> Result<(), Failure> 
     if !summary.failed.is_empty() {
         let message = format!("failed on {}", summary.failed.join(", "));
         return Err(Failure::new(ExitCode::HostFailed, message)
-            .hint("mend what is named above and run the same command again"));
+            .hint("fix the errors above and run the same command again"));
     }
     if !summary.unreachable.is_empty() {
         let message = format!("cannot reach {}", summary.unreachable.join(", "));
         return Err(Failure::new(ExitCode::Unreachable, message)
-            .hint("what could be done was done; run the same command again"));
+            .hint("all steps that were possible have been completed; run the same command again"));
     }
     if check && summary.changed {
         return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));

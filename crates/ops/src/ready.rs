@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json, json};
 use crate::kube_api::{Api, client};
 use crate::{Observer, cluster_state};
 
-/// The account that pods run as when they name none: without it none starts.
+/// The default service account, without which pods that specify no account cannot start.
 const ACCOUNT: &str = "/api/v1/namespaces/default/serviceaccounts/default";
 
 /// The cluster to wait for, and for how long.
@@ -48,9 +48,9 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     for attempt in 1..=request.attempts.max(1) {
         let Some(missing) = missing(&api).await else { break };
         if attempt >= request.attempts {
-            let message = format!("not ready after {attempt} looks: {missing}");
+            let message = format!("not ready after {attempt} attempts: {missing}");
             return Err(Failure::new(ExitCode::Error, message)
-                .hint("look longer with --attempts, or at the nodes: kubectl describe nodes"));
+                .hint("wait longer with --attempts, or inspect the nodes: kubectl describe nodes"));
         }
         observer.progress(&format!("{attempt}/{}: {missing}", request.attempts))?;
         tokio::time::sleep(request.pause).await;
@@ -58,11 +58,11 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     Ok(())
 }
 
-/// What the cluster lacks; `None` when it is ready.
+/// Returns the unmet readiness condition, or `None` if the cluster is ready.
 async fn missing(api: &Api) -> Option<String> {
     let nodes = match api.get("/api/v1/nodes").await {
         Ok((200, nodes)) => nodes,
-        Ok((status, _)) => return Some(format!("the API server answers {status}")),
+        Ok((status, _)) => return Some(format!("the API server responded with status {status}")),
         Err(why) => return Some(why),
     };
     let nodes = nodes.get("items").and_then(Json::as_array).cloned().unwrap_or_default();
@@ -91,7 +91,8 @@ fn is_ready(node: &Json) -> bool {
     })
 }
 
-/// Where the API of a context is, and a kubeconfig of this context alone, with the contents of files that it names.
+/// Returns the API URL of a context, and a kubeconfig with only that context and with referenced
+/// files inlined.
 fn of_context(config: &Json, name: &str, path: &Path) -> Result<(String, Json), String> {
     let entry = |list: &str, name: &str, part: &str| -> Result<Map<String, Json>, String> {
         let entries = config.get(list).and_then(Json::as_array);

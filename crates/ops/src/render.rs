@@ -49,7 +49,7 @@ pub enum HostFile {
     Config,
     /// User data for a machine that joins by itself on its first boot
     CloudInit,
-    /// The same for k3OS
+    /// User data for a k3OS machine that joins by itself on its first boot
     K3os,
 }
 
@@ -70,7 +70,7 @@ impl HostFile {
         }
     }
 
-    /// Whether a host of `role` has such a file.
+    /// Returns whether a host with `role` has this file.
     fn is_for(self, role: Option<Role>) -> bool {
         match self {
             Self::Haproxy | Self::Keepalived | Self::Nginx => role == Some(Role::LoadBalancer),
@@ -79,7 +79,7 @@ impl HostFile {
         }
     }
 
-    /// Whether all hosts have the same one.
+    /// Returns whether this file is identical on all hosts.
     fn is_alike(self) -> bool {
         matches!(self, Self::Haproxy | Self::Nginx | Self::KubeVip | Self::SnapshotMonitor)
     }
@@ -101,7 +101,7 @@ impl HostFile {
         }
     }
 
-    /// Whether the machine that gets it enters the cluster by itself.
+    /// Returns whether this file makes a machine join the cluster by itself.
     fn joins(self) -> bool {
         matches!(self, Self::CloudInit | Self::K3os)
     }
@@ -140,17 +140,17 @@ pub fn render(
     Ok(shown.text)
 }
 
-/// Whether there is something that the jobs could watch.
+/// Checks that the snapshot monitor applies to this cluster.
 fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
     if !distribution::describe(inventory.distribution).has_kubernetes {
         let message = "snapshot-monitor is for `distribution: k3s`";
         return Err(Failure::new(ExitCode::BadInput, message)
-            .hint("servers of this program's own say it themselves: `status`, /metrics"));
+            .hint("built-in nodes report their snapshot status themselves: see `status` or /metrics"));
     }
     snapshot::settings(inventory).map(drop)
 }
 
-/// The host that is named, or the only one that such a file is for.
+/// Returns the requested host, or the only host that the file applies to.
 fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
     let what = request.file.name();
@@ -162,8 +162,8 @@ fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a H
             None => return Err(bad(format!("{name} is not in the inventory"))),
             Some(host) if request.file.is_for(host.role()) => host,
             Some(_) => {
-                let hint = format!("it is for {names}");
-                return Err(bad(format!("{what} is nothing for {name}")).hint(hint));
+                let hint = format!("it applies to: {names}");
+                return Err(bad(format!("{what} does not apply to {name}")).hint(hint));
             }
         },
         (None, [host]) => host,
@@ -173,8 +173,8 @@ fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a H
                 HostFile::Haproxy | HostFile::Keepalived | HostFile::Nginx => "loadbalancers",
                 _ => "servers",
             };
-            return Err(bad(format!("no host of the inventory has use for {what}"))
-                .hint(format!("put one into the group {group}")));
+            return Err(bad(format!("{what} applies to no host in the inventory"))
+                .hint(format!("add a host to the group {group}")));
         }
         (None, _) => {
             return Err(bad(format!("{what} differs from host to host"))
@@ -185,15 +185,16 @@ fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a H
     let alone = inventory.servers().count() == 1 && inventory.load_balancers().next().is_none();
     if request.file.joins() && !request.first && server && alone {
         return Err(bad(format!("there is no server that {} could join", host.name))
-            .hint("--first: it founds the cluster"));
+            .hint("pass --first to bootstrap a new cluster"));
     }
     if request.first && !(request.file.joins() && server) {
-        return Err(bad("--first is for servers, with cloud-init and k3os".to_owned()));
+        return Err(bad("--first applies only to servers, with cloud-init or k3os".to_owned()));
     }
     Ok(host)
 }
 
-/// The token in the form that a node joins with; any text when it is not shown.
+/// Returns the token in the form that a node joins with. The value is arbitrary when the token is
+/// masked.
 fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret, Failure> {
     let known = cluster_state::known_token(inventory)?;
     if !request.with_token {
@@ -204,17 +205,19 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
     }
     let Some(secret) = known else {
         return Err(Failure::new(ExitCode::BadInput, "the cluster has no token yet")
-            .hint("`k3sup-rs up` makes one, or give yours: -e @FILE with `token: …` in it"));
+            .hint("`k3sup-rs up` generates one, or pass your own: -e @FILE with `token: …` in it"));
     };
     let parsed = Token::parse(secret.expose())
-        .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))?;
+        .map_err(|error| Failure::new(ExitCode::BadInput, format!("invalid token: {error}")))?;
     let full = token::full(parsed, &inventory.cluster_name)?;
     let needs_hash =
         distribution::describe(inventory.distribution).joins_with_ca_hash && !request.first;
     if full.ca_hash.is_none() && needs_hash && request.file == HostFile::CloudInit {
-        let message = "the token has no hash of the cluster's CA, and a node joins no cluster that it cannot check";
+        let message = "the token has no hash of the cluster's CA, which a node needs to verify the \
+             cluster before joining";
         return Err(Failure::new(ExitCode::BadInput, message).hint(
-            "run `k3sup-rs up` first, or give the full token: `k3sup-rs token show` has it",
+            "run `k3sup-rs up` first, or pass the full token, which `k3sup-rs token show` \
+                 prints",
         ));
     }
     Ok(full.text())
@@ -223,17 +226,19 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
 fn warn(context: &Context, request: &RenderRequest, host: &str) {
     if request.with_token {
         context.warning(
-            "warning: the output holds the cluster's token: whoever reads it can join the cluster. \
-             Clouds show user data to every process of the machine; replace the token when you can",
+            "warning: the output contains the cluster's token: anyone who reads it can \
+                 join the cluster. Cloud providers expose user data to every process on the \
+                 machine; rotate the token when you can",
         );
     } else {
         context
-            .warning("note: the token is not in the output; its head says where it is looked for");
+            .warning("note: the token is not in the output; the header explains where the machine \
+                 looks for it");
     }
     if request.first {
         context.warning(&format!(
-            "warning: whenever {host} boots from this with an empty disk it founds a new cluster; \
-             once the cluster is there, render it without --first"
+            "warning: whenever {host} boots from this with an empty disk, it bootstraps a \
+                 new cluster; once the cluster exists, render it again without --first"
         ));
     }
 }

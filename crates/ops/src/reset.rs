@@ -21,7 +21,7 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
         );
         context.confirm(&question)?;
     }
-    // With all its nodes the cluster is meant to end: nothing is left whose quorum could be lost.
+    // Resetting all nodes ends the cluster on purpose, so there is no quorum to protect.
     let whole = context.options.limit.as_deref().is_none_or(|limit| {
         let chosen = inventory.select(limit).unwrap_or_default();
         let is_node = |host: &&Host| matches!(host.role, Some(Role::Server | Role::Agent));

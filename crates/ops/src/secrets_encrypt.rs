@@ -11,7 +11,7 @@ use crate::playbook_run::{PlaybookRun, Purpose};
 use crate::server::{self, ActiveServer};
 use crate::{Context, distribution, preflight};
 
-/// How long a server may take to say how it keeps Secrets, in milliseconds.
+/// The timeout for a server to report its encryption status, in milliseconds.
 const ASK_TIMEOUT_MS: u64 = 60_000;
 
 /// The state that K3s reports (`EncryptionState` in its `pkg/server/handlers/secrets-encrypt.go`).
@@ -42,7 +42,8 @@ pub async fn enable(context: &Context) -> Result<(), Failure> {
 /// Encrypts all Secrets with a new key, restarting one server at a time.
 pub async fn rotate_keys(context: &Context) -> Result<(), Failure> {
     let question =
-        "Make a new key for the cluster's Secrets and restart its servers, one after another?";
+        "Generate a new key for the cluster's Secrets and restart its servers, one after \
+             another?";
     change(context, question, "secrets-encrypt-rotate-keys.yml").await
 }
 
@@ -58,7 +59,7 @@ async fn change(context: &Context, question: &str, playbook: &str) -> Result<(),
     require_kubernetes(&context.inventory()?)?;
     if context.options.limit.is_some() {
         let message = "all servers must have the same keys: none can be left out";
-        return Err(Failure::new(ExitCode::BadInput, message).hint("leave out --limit"));
+        return Err(Failure::new(ExitCode::BadInput, message).hint("omit --limit"));
     }
     if !context.options.check {
         context.confirm(question)?;
@@ -70,7 +71,7 @@ fn require_kubernetes(inventory: &Inventory) -> Result<(), Failure> {
     if distribution::describe(inventory.distribution).has_kubernetes {
         return Ok(());
     }
-    let message = "secrets-encrypt is for `distribution: k3s`: Kubernetes has Secrets, this program's own store has none";
+    let message = "secrets-encrypt is for `distribution: k3s`: the built-in node has no Kubernetes Secrets";
     Err(Failure::new(ExitCode::BadInput, message))
 }
 
@@ -81,16 +82,16 @@ fn without_etcd_only_servers(inventory: &Inventory) -> Inventory {
     etcd_only.fold(inventory.clone(), |rest, server| rest.without(&server.name))
 }
 
-/// How the cluster keeps its Secrets, by a server that answers.
+/// Reads the encryption state from `server`.
 async fn state(server: ActiveServer<'_>) -> Result<EncryptionState, Failure> {
     let ActiveServer { host, layout, supervisor, mut session, .. } = server;
     let failed = |why: String| {
-        let message = format!("{} does not say how Secrets are kept: {why}", host.name);
+        let message = format!("cannot read the Secrets encryption status from {}: {why}", host.name);
         // K3s answers with an error ID and logs the cause.
         let hint = if why.contains("error ID") {
             "the server's log has the cause; if `k3sup-rs secrets-encrypt enable` was interrupted, run it again"
         } else {
-            "`k3s secrets-encrypt` is in K3s 1.21.8 and later"
+            "`k3s secrets-encrypt` requires K3s 1.21.8 or later"
         };
         Failure::new(ExitCode::HostFailed, message).hint(hint)
     };
@@ -112,6 +113,6 @@ async fn state(server: ActiveServer<'_>) -> Result<EncryptionState, Failure> {
             Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
         }
         Some(Err(error)) => Err(failed(error.to_string())),
-        _ => Err(failed("the executor answers something else".to_owned())),
+        _ => Err(failed("unexpected reply to `k3s secrets-encrypt status`".to_owned())),
     }
 }

@@ -12,7 +12,8 @@ use k3sup_rs_node::node::config::ServerUrl;
 use k3sup_rs_node::node::snapshots::api::SnapshotRequest;
 use k3sup_rs_node::node::{client, trust};
 
-/// How long a snapshot may take, S3 left aside: K3s's 2 min, for a store that is larger.
+/// The timeout for saving a snapshot, excluding S3. It exceeds K3s's 2 minutes to allow for larger
+/// stores.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A server and the credentials for it.
@@ -55,7 +56,7 @@ impl SnapshotApi {
             .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
         let failed = |error: String| {
             Failure::new(ExitCode::Error, format!("{authority}: {error}"))
-                .hint("is a server running there? see its log")
+                .hint("check that a server is running at that address, and see its log")
         };
         let trusted = trust::establish(&authority, &token).await;
         let trusted = trusted.map_err(|error| failed(chain(&error)))?;
@@ -71,7 +72,7 @@ impl SnapshotApi {
     }
 }
 
-/// In the server's own words when it refused.
+/// Converts a client error into a failure, using the server's message if it refused the request.
 fn refused(error: &ClientError) -> Failure {
     match error {
         ClientError::Refused { message, .. } => Failure::new(ExitCode::Error, message.clone()),

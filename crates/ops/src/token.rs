@@ -36,12 +36,12 @@ pub async fn rotate(
     let restarts = distribution.descriptor().token_rotation_restarts;
     let restart = if restarts { ", and all nodes are restarted" } else { "" };
     context
-        .confirm(&format!("Replace the token of cluster {cluster}? The old one ends{restart}"))?;
+        .confirm(&format!("Replace the token of cluster {cluster}? The old one stops working{restart}"))?;
     let new = match &inventory.token {
         Some(_) if new_token.is_some() => {
-            let message = "the inventory has the token: the new one belongs there";
+            let message = "the token is set in the inventory, so the new token must be set there too";
             return Err(Failure::new(ExitCode::BadInput, message)
-                .hint("change it in the inventory and leave out --new-token-file"));
+                .hint("change it in the inventory and omit --new-token-file"));
         }
         Some(token) => token.clone(),
         None => cluster_state::next_token(cluster, new_token)?,
@@ -66,14 +66,14 @@ pub fn show(context: &Context) -> Result<Token, Failure> {
     let inventory = context.inventory()?;
     let Some(secret) = cluster_state::known_token(&inventory)? else {
         let message = format!("cluster {} has no token yet", inventory.cluster_name);
-        return Err(Failure::new(ExitCode::Error, message).hint("`k3sup-rs up` makes one"));
+        return Err(Failure::new(ExitCode::Error, message).hint("`k3sup-rs up` generates one"));
     };
     let token = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
     full(token, &inventory.cluster_name)
 }
 
-/// With the CA's hash in front, when the client bundle has the CA.
+/// Returns `token` in its full form, prefixed with the CA hash, if the client bundle has the CA.
 pub(crate) fn full(token: Token, cluster: &str) -> Result<Token, Failure> {
     let path = cluster_state::directory(cluster)?.join("ca.crt");
     let ca =

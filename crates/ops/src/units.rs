@@ -1,6 +1,6 @@
 //! Formats durations and sizes for messages.
 
-/// A span of seconds in kubectl's short form: `45s`, `12m`, `3h`, `8d`.
+/// Formats a number of seconds in kubectl's short form: `45s`, `12m`, `3h`, `8d`.
 pub fn age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds}s"),
@@ -10,7 +10,7 @@ pub fn age(seconds: u64) -> String {
     }
 }
 
-/// Bytes in binary units, as people read them.
+/// Formats a byte count in human-readable binary units.
 pub fn bytes(count: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     for (unit, size) in UNITS {

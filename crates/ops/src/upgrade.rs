@@ -25,7 +25,7 @@ pub struct UpgradeRequest {
 pub enum FollowUp {
     /// The inventory still names the previous version, which `up` would install.
     UpdateInventory,
-    /// The nodes run another version than this program.
+    /// The nodes run a different version from this program.
     UpdateControlNode {
         /// The version of the nodes.
         version: String,
@@ -46,7 +46,7 @@ pub async fn upgrade(
     let view = server::wait_for_active(context, &inventory, &reach)
         .await
         .map_err(|failure| {
-            failure.hint("`k3sup-rs up` starts what is down; an upgrade wants a cluster that works")
+            failure.hint("`k3sup-rs up` starts stopped servers; an upgrade requires a healthy cluster")
         })?
         .view;
     if let Some(version) = &target.version {
@@ -56,7 +56,7 @@ pub async fn upgrade(
     }
     if !options.check {
         let which = options.limit.as_deref().unwrap_or("all nodes");
-        let to = target.version.as_deref().unwrap_or("the K3s of the inventory");
+        let to = target.version.as_deref().unwrap_or("the inventory's K3s version");
         context
             .confirm(&format!("Upgrade {which} of cluster {} to {to}?", inventory.cluster_name))?;
     }
@@ -64,7 +64,7 @@ pub async fn upgrade(
     Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
 }
 
-/// The nodes that are there: those inside `--limit` go to `target`.
+/// Returns the versions of the ready nodes. Those selected by `--limit` are upgraded to `target`.
 fn versions(
     inventory: &Inventory,
     view: &ClusterView,

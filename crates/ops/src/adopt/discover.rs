@@ -1,4 +1,4 @@
-//! What the hosts of a living cluster say: read only.
+//! Read-only discovery of the nodes of a running cluster.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::server;
 /// Largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// How often a server is asked about its cluster before the next one is.
+/// The number of attempts to query a server for its cluster before the next server is tried.
 const ASKED_MAX: usize = 3;
 
-/// How a host is reached, as variables of an inventory.
+/// The connection settings of a host, as inventory variables.
 type Way = Map<String, Json>;
 
 /// A running cluster, as its hosts describe it.
@@ -33,13 +33,13 @@ pub struct RunningCluster {
     /// The nodes, sorted by name.
     pub nodes: Vec<Node>,
     pub(super) token: Secret,
-    /// Nodes whose hosts could not be looked at, and why.
+    /// The nodes whose hosts could not be inspected, each with the reason.
     pub unseen: Vec<(String, String)>,
-    /// The data is in a datastore outside of the servers.
+    /// Whether the cluster uses an external datastore.
     pub external: bool,
 }
 
-/// A host that was looked at.
+/// A host that was inspected.
 struct Seen {
     way: Way,
     facts: Facts,
@@ -47,14 +47,14 @@ struct Seen {
     session: Box<dyn Session>,
 }
 
-/// Looks at the given hosts, asks a server for the others, and looks at those.
+/// Inspects the given hosts, queries a server for the remaining nodes, and inspects those too.
 pub(super) async fn discover(
     given: Vec<Way>,
     asked: &Asked,
     bin_dir: Option<&Path>,
 ) -> Result<RunningCluster, Failure> {
     let Some(usual) = given.first().cloned() else {
-        return Err(Failure::new(ExitCode::BadInput, "no host is given"));
+        return Err(Failure::new(ExitCode::BadInput, "no host was given"));
     };
     let looker = Looker { asked, bin_dir };
     let mut seen = Vec::new();
@@ -77,7 +77,7 @@ pub(super) async fn discover(
         match looked {
             Ok(host) if host.is(name) => seen.push(host),
             Ok(host) => {
-                let why = format!("its address leads to {}", host.installed.node_name);
+                let why = format!("its address belongs to node {}", host.installed.node_name);
                 unseen.push((name.clone(), why));
             }
             Err(failure) => unseen.push((name.clone(), first_line(&failure))),
@@ -103,7 +103,7 @@ fn first_line(failure: &Failure) -> String {
     failure.message.lines().next().unwrap_or_default().to_owned()
 }
 
-/// The way to another host: as to the first, at another address.
+/// Returns the connection settings `usual` with the host replaced by `address`.
 fn at(usual: &Way, address: &str) -> Way {
     let mut way = usual.clone();
     way.insert("ansible_host".to_owned(), address.into());
@@ -123,7 +123,7 @@ impl Seen {
         match self.session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
             Some(Ok(observed)) => Ok(observed),
             Some(Err(error)) => Err(error.to_string()),
-            None => Err("the host does not answer".to_owned()),
+            None => Err("the host does not respond".to_owned()),
         }
     }
 
@@ -131,24 +131,25 @@ impl Seen {
         let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
         match self.read(read).await? {
             Observed::File(Some(text)) => Ok(String::from_utf8_lossy(&text).trim().to_owned()),
-            _ => Err(format!("{path} is not there")),
+            _ => Err(format!("{path} does not exist")),
         }
     }
 
     async fn view(&mut self) -> Result<ClusterView, String> {
         let node = self.layout().k3s_node(Role::Server, &self.installed.node_name);
-        // A small server with much to do takes its time.
+        // A small, busy server can be slow to respond.
         for _ in 0..ASKED_MAX {
             let read = Read::K3sCluster { node: node.clone() };
             if let Observed::Cluster(Some(view)) = self.read(read).await? {
                 return Ok(*view);
             }
         }
-        Err("its K3s does not answer".to_owned())
+        Err("K3s does not respond".to_owned())
     }
 }
 
-/// The cluster as the first server sees it that answers, its token, and whether its data is elsewhere.
+/// Returns the cluster view of the first server that responds, the cluster's token, and whether the
+/// datastore is external.
 async fn ask(seen: &mut [Seen]) -> Result<(ClusterView, Secret, bool), Failure> {
     let mut reasons = Vec::new();
     for host in seen.iter_mut().filter(|host| host.installed.is_server) {
@@ -165,12 +166,14 @@ async fn ask(seen: &mut [Seen]) -> Result<(ClusterView, Secret, bool), Failure> 
             Err(why) => reasons.push(format!("{}: {why}", host.installed.node_name)),
         }
     }
-    let message = format!("no server tells of its cluster\n{}", reasons.join("\n"));
+    let message = format!("cannot read the cluster state from any server\n{}", reasons.join("\n"));
     Err(Failure::new(ExitCode::HostFailed, message)
-        .hint("start K3s there, or name another server; a cluster is adopted while it runs"))
+        .hint("start K3s on these servers, or specify another server; only a running cluster \
+             can be adopted"))
 }
 
-/// All nodes of the cluster, and servers that are members without being nodes.
+/// Returns all nodes of the cluster, plus the servers that are etcd members but not Kubernetes
+/// nodes.
 fn nodes_of(view: &ClusterView) -> Vec<Node> {
     let node = |node: &k3sup_rs_cluster::view::NodeView| Node {
         name: node.name.clone(),
@@ -206,10 +209,10 @@ struct Looker<'a> {
 }
 
 impl Looker<'_> {
-    /// Logs in, becomes root where that is needed, and reads which K3s is there.
+    /// Logs in, becomes root if necessary, and detects the K3s installation.
     async fn look(&self, mut way: Way) -> Result<Seen, Failure> {
         let address = way.get("ansible_host").and_then(Json::as_str).unwrap_or_default().to_owned();
-        // An address of IPv6 is no name.
+        // An IPv6 address is not a valid inventory host name.
         let host = if address.contains(':') { "host".to_owned() } else { address.clone() };
         let text = json!({ "all": { "hosts": { (host.as_str()): way } } }).to_string();
         let inventory = understood(&address, &text)?;
@@ -224,15 +227,15 @@ impl Looker<'_> {
             way.insert("ansible_become".to_owned(), true.into());
         }
         let Some(installed) = facts.k3s.first().cloned() else {
-            let failure = failed("there is no K3s as a service of systemd or OpenRC".to_owned());
-            return Err(failure.hint("`k3sup-rs up` installs one: docs/k3s.md"));
+            let failure = failed("no K3s service found in systemd or OpenRC".to_owned());
+            return Err(failure.hint("install K3s with `k3sup-rs up`; see docs/k3s.md"));
         };
-        // Two services on one host: the one that a run would take.
+        // If the host has two services, use the one that a playbook run would select.
         let installed = kept(Distribution::K3s, Role::Server, &facts).cloned().unwrap_or(installed);
         Ok(Seen { way, facts, installed, session })
     }
 
-    /// The server that agents know.
+    /// Finds a server through the addresses that `agents` connect to.
     async fn server_of(&self, agents: &mut [Seen], usual: &Way) -> Result<Seen, Failure> {
         let mut reasons = Vec::new();
         for agent in agents {
@@ -248,14 +251,15 @@ impl Looker<'_> {
                 let address = address.trim_matches(['[', ']']);
                 match self.look(at(usual, address)).await {
                     Ok(server) if server.installed.is_server => return Ok(server),
-                    Ok(_) => reasons.push(format!("{address} is no server")),
+                    Ok(_) => reasons.push(format!("{address} is not a server")),
                     Err(failure) => reasons.push(first_line(&failure)),
                 }
             }
         }
         let message =
-            format!("an agent alone knows nothing of its cluster\n{}", reasons.join("\n"));
-        Err(Failure::new(ExitCode::Unreachable, message).hint("name a server of the cluster"))
+            format!("cannot discover the cluster: only agents were given, and none of their \
+                 servers could be inspected\n{}", reasons.join("\n"));
+        Err(Failure::new(ExitCode::Unreachable, message).hint("specify a server of the cluster"))
     }
 }
 
@@ -267,7 +271,7 @@ async fn connect(
     reach.session(host, user).await.map_err(|error| {
         let failure = Failure::new(ExitCode::Unreachable, error.to_string());
         match error {
-            // The host answers, and only lets nobody become another user.
+            // The host is reachable; only privilege escalation failed.
             RemoteError::Become { hint, .. } => {
                 let failure = Failure { code: ExitCode::HostFailed, ..failure };
                 hint.into_iter().fold(failure, Failure::hint)

@@ -42,7 +42,7 @@ pub struct AdoptRequest {
 
 /// An adopted cluster.
 pub struct AdoptOutcome {
-    /// What the hosts reported.
+    /// The cluster as its hosts reported it.
     pub cluster: RunningCluster,
     /// The inventory, and the settings that it omits.
     pub adopted: Adopted,
@@ -56,8 +56,8 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
     let path = &context.options.inventory;
     let file = path.display().to_string();
     if path.exists() && !request.overwrite {
-        let failure = Failure::new(ExitCode::Refused, format!("{file} is there already"));
-        return Err(failure.hint("name another with `-o`, or add `--overwrite`"));
+        let failure = Failure::new(ExitCode::Refused, format!("{file} already exists"));
+        return Err(failure.hint("choose another file with `-o`, or add `--overwrite`"));
     }
     let given: Result<Vec<_>, Failure> =
         request.hosts.iter().map(|host| request.connection(host)).collect();
@@ -73,7 +73,7 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
 }
 
 impl AdoptRequest {
-    /// How a host is reached, as variables of an inventory.
+    /// Returns the connection settings of `host` as inventory variables.
     fn connection(&self, host: &str) -> Result<Map<String, Json>, Failure> {
         let (user, place) = match host.rsplit_once('@') {
             Some((user, place)) => (Some(user), place),
@@ -97,7 +97,8 @@ impl AdoptRequest {
         Ok(vars)
     }
 
-    /// The cluster's name: the file's, unless that says nothing.
+    /// Returns the cluster name: the requested one, else the file's stem, or `default` if the stem
+    /// is generic.
     fn cluster_name(&self, file: &Path) -> String {
         let stem = file.file_stem().map(|stem| stem.to_string_lossy().to_lowercase());
         let stem =
@@ -114,15 +115,15 @@ fn bad(why: impl Into<String>) -> Failure {
 
 /// A running cluster, for commands that work without an inventory file.
 pub struct DiscoveredCluster {
-    /// Its inventory.
+    /// The inventory of the cluster.
     pub inventory: Json,
     /// The node on the host that was named.
     pub name: String,
-    /// Its token.
+    /// The token of the cluster.
     pub token: Secret,
 }
 
-/// The cluster of the host that is reached by `way`.
+/// Discovers the cluster of the host with the connection settings `way`.
 pub async fn find_cluster(
     way: Map<String, Json>,
     asked: &Asked,
@@ -139,9 +140,9 @@ fn is_secret(name: &str) -> bool {
     is_secret_name(name) || name == "vpn-auth"
 }
 
-/// The inventory as a file has it.
+/// Renders the contents of the inventory file.
 fn text_of(adopted: &Adopted) -> Result<String, Failure> {
-    // The hosts chose these values, and an inventory's strings are templates.
+    // These values come from the hosts, so they must not be evaluated as templates.
     let inventory = with_templates_disabled(adopted.inventory.clone());
     let body = yaml::to_text(&inventory).map_err(|why| Failure::new(ExitCode::Error, why))?;
     Ok(format!(
@@ -150,12 +151,12 @@ fn text_of(adopted: &Adopted) -> Result<String, Failure> {
     ))
 }
 
-/// The inventory as every other command will read it.
+/// Parses the inventory in the same way as every other command.
 fn understood(file: &str, text: &str) -> Result<Inventory, Failure> {
     let wrong = |findings: Vec<yaml::Finding>| {
         Failure::new(
             ExitCode::Error,
-            format!("no inventory came of it:\n{}", yaml::report(&findings)),
+            format!("the generated inventory is invalid:\n{}", yaml::report(&findings)),
         )
     };
     let document = yaml::parse(file, text).map_err(wrong)?;
@@ -164,7 +165,7 @@ fn understood(file: &str, text: &str) -> Result<Inventory, Failure> {
     Inventory::resolve(&sources).map_err(wrong)
 }
 
-/// Keeps the token where `up` looks for it, and says where that is.
+/// Stores the token where `up` looks for it, and returns the path.
 fn keep_token(cluster: &str, token: &Secret) -> Result<PathBuf, Failure> {
     let path = cluster_state::token_file(cluster)?;
     let kept =
@@ -172,9 +173,9 @@ fn keep_token(cluster: &str, token: &Secret) -> Result<PathBuf, Failure> {
     let kept = kept.map(|text| Secret::new(text.trim())).filter(|text| !text.is_empty());
     if kept.is_some_and(|kept| &kept != token) {
         let message =
-            format!("{} has the token of another cluster called {cluster}", path.display());
+            format!("{} holds the token of another cluster named {cluster}", path.display());
         return Err(Failure::new(ExitCode::Refused, message)
-            .hint("give this one a name of its own: `--name NAME`"));
+            .hint("give this cluster a different name with `--name NAME`"));
     }
     cluster_state::private_directory(cluster)?;
     files::write_private(&path, token.expose().as_bytes())

@@ -1,4 +1,4 @@
-//! The conditions under which `defrag` goes on, and its advice when it cannot. Pure.
+//! The preconditions of `defrag`, and its advice when they fail. Performs no I/O.
 
 use k3sup_rs_cluster::protocol::StoreStatus;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -16,8 +16,8 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 /// quota, so a full store can be just below it.
 const FULL_PERCENT: u64 = 98;
 
-/// Checks the members that answer before anything is changed; returns warnings. `problems` explains
-/// the servers that do not answer.
+/// Checks the responding members before anything is changed, and returns warnings. `problems`
+/// explains the servers that do not respond.
 pub(super) fn preconditions(
     members: &[&StoreStatus],
     problems: &[String],
@@ -47,8 +47,8 @@ pub(super) fn preconditions(
     }
     // A full store refuses writes anyway, so there is no availability left to protect.
     if !force && !members.iter().any(|member| member.is_full) {
-        return Err(refusal("a member does not serve while it is defragmented, and one is down")
-            .hint("bring it back first with `k3sup-rs up`, or give --force"));
+        return Err(refusal("a member is down, and defragmenting makes each other member unavailable in turn")
+            .hint("start the member first with `k3sup-rs up`, or pass --force"));
     }
     Ok(vec![format!("not defragmented: {names}; run this again when all members are up")])
 }
@@ -66,7 +66,8 @@ pub(super) fn room(server: &str, status: &StoreStatus, free_bytes: u64) -> Resul
         .hint("no member was defragmented; free some space, for example old snapshots, and run this again"))
 }
 
-/// Judges a defragmented member: an error if it is still full, a warning if it nearly is.
+/// Checks the quota of a defragmented member: an error if it is still full, a warning if it is
+/// nearly full.
 pub(super) fn quota(
     server: &str,
     status: &StoreStatus,

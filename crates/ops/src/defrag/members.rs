@@ -1,4 +1,4 @@
-//! The store's members, each reached through the executor on its own host.
+//! The store's members, each accessed through the executor on its host.
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
@@ -14,7 +14,7 @@ use crate::operation::ActiveOperation;
 use crate::server::ServerSession;
 use crate::{Context, distribution};
 
-/// A voting member that has answered.
+/// A voting member that has responded.
 pub(super) struct Member {
     pub(super) server: ServerSession,
     /// Its state after the last step.
@@ -41,7 +41,7 @@ pub struct MemberReport {
     pub quota_bytes: Option<u64>,
 }
 
-/// Returns the voting members that answer, and the reason for each server that does not.
+/// Returns the voting members that respond, and the reason for each server that does not.
 pub(super) async fn find(
     context: &Context,
     inventory: &Inventory,

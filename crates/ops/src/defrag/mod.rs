@@ -33,7 +33,7 @@ pub struct DefragRequest {
 pub struct DefragReport {
     /// Whether the operation runs in check mode.
     pub check: bool,
-    /// The voting members that answer, in the order in which they are defragmented.
+    /// The responding voting members, in the order in which they are defragmented.
     pub members: Vec<MemberReport>,
     /// Whether the store had the NOSPACE alarm.
     pub was_full: bool,
@@ -58,7 +58,7 @@ pub struct Defrag<'a> {
     inventory: Inventory,
     distribution: &'static Descriptor,
     timeout_ms: u64,
-    /// The voting members that answer, in the order in which they are defragmented.
+    /// The responding voting members, in the order in which they are defragmented.
     members: Vec<Member>,
     problems: Vec<String>,
     was_full: bool,
@@ -149,7 +149,7 @@ impl<'a> Defrag<'a> {
     }
 
     async fn defragment(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
-        // Only after the compaction is it known how large each new database will be.
+        // The size of each new database is known only after the compaction.
         for member in &mut self.members {
             let free_bytes = member.free_bytes(self.distribution.database_dir).await?;
             checks::room(&member.server.name, &member.status, free_bytes)?;
@@ -184,7 +184,7 @@ impl<'a> Defrag<'a> {
         let cleared = member.apply(work, "clear the alarm", StoreMaintenance::ClearAlarms).await;
         cleared.map_err(|failure| checks::explain_failed_write(failure, self.distribution))?;
         self.progress("the NOSPACE alarm is cleared: the store accepts writes again")?;
-        // A K3s that was crashing needs one more start, which its service manager makes.
+        // A K3s that was crash-looping needs one more restart, which its service manager performs.
         let (context, timeout_ms) = (self.context, self.timeout_ms);
         let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
             let ready = server.read(server.place.ready_read(timeout_ms)).await;

@@ -13,7 +13,7 @@ use crate::upgrade::FollowUp;
 pub(crate) struct UpgradeTarget {
     /// The version, if it can be known before the hosts are read.
     pub(crate) version: Option<String>,
-    /// What the user must do after an upgrade to an explicitly requested version.
+    /// The action that the user must take after an upgrade to an explicitly requested version.
     pub(crate) follow_up: Option<FollowUp>,
 }
 

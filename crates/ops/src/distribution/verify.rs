@@ -58,7 +58,7 @@ pub(crate) trait Workload {
 
 /// The result of comparing the members' data.
 pub(crate) enum Comparison {
-    /// All members answered.
+    /// All members responded.
     Done(MemberHashes),
     /// The members could not be compared, which does not invalidate the drill.
     Skipped(String),

@@ -22,33 +22,33 @@ use crate::{Context, distribution, server, up};
 /// Selects no host.
 const NOBODY: &str = "all:!all";
 
-/// A node that shall leave, and the way to all others.
+/// A node that is about to leave the cluster.
 struct LeavingNode {
-    /// What the inventory calls it.
+    /// The node's name in the inventory.
     name: String,
-    /// What the cluster calls it: a K3s that was there before may have another name than its host.
+    /// The node's name in the cluster. An adopted K3s node may have a different name from its host.
     node: String,
-    /// Who there is now.
+    /// The current inventory.
     inventory: Inventory,
-    /// What it means that the node leaves.
+    /// The impact of removing the node.
     leaving: Leaving,
-    /// Its host can be reached.
+    /// Whether the node's host is reachable.
     reachable: bool,
 }
 
-/// Looks at the cluster and judges.
+/// Inspects the cluster and assesses whether `node` can leave.
 ///
 /// # Errors
-/// There is no such node, no server answers, or it is not safe.
+/// Fails if the node does not exist, no server responds, or the removal is unsafe.
 async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
     if context.options.limit.is_some() {
-        return Err(bad(format!("--limit makes no sense here: it is about {node}")));
+        return Err(bad(format!("--limit is not supported: this command applies only to {node}")));
     }
     let mut inventory = context.inventory()?;
     install_only_on(&mut inventory, &[]);
     if inventory.host(node).is_some_and(|host| host.role() == Some(Role::LoadBalancer)) {
-        return Err(bad(format!("{node} is a load balancer and no node")).hint(
+        return Err(bad(format!("{node} is a load balancer, not a node")).hint(
             "`k3sup-rs reset --limit` clears the host; then take it out of the inventory and run `k3sup-rs up`",
         ));
     }
@@ -56,7 +56,7 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
     let view = server::wait_for_active(context, &inventory, &reach)
         .await
         .map_err(|failure| {
-            failure.hint("`k3sup-rs up` starts what is down; without a quorum, `k3sup-rs recover`")
+            failure.hint("`k3sup-rs up` starts stopped servers; if quorum is lost, use `k3sup-rs recover`")
         })?
         .view;
     let known = known_as(&inventory, &view, node)?;
@@ -79,10 +79,10 @@ fn install_only_on(inventory: &mut Inventory, joining: &[&str]) {
     inventory.set_extra("k3s_install_on", joining);
 }
 
-/// What the cluster calls the host `name`: by its name, or else by its address.
+/// Returns the cluster's name for the host `name`, matching by name and then by address.
 ///
 /// # Errors
-/// It is the name of a node whose host has another one in the inventory.
+/// Fails if `name` is a node whose host has a different name in the inventory.
 fn known_as(inventory: &Inventory, view: &ClusterView, name: &str) -> Result<String, Failure> {
     let engine = Engine::new();
     let address = |host: &Host| said_address(&engine, &host.name, &host.vars);
@@ -96,9 +96,9 @@ fn known_as(inventory: &Inventory, view: &ClusterView, name: &str) -> Result<Str
         (None, Some(node)) => {
             match inventory.hosts.iter().find(|host| address(host) == node.internal_ip) {
                 Some(host) => {
-                    let message = format!("the inventory calls {name} {}", host.name);
+                    let message = format!("node {name} is named {} in the inventory", host.name);
                     Err(Failure::new(ExitCode::BadInput, message)
-                        .hint("give the name that it has there"))
+                        .hint("use the inventory name"))
                 }
                 None => Ok(name.to_owned()),
             }
@@ -107,7 +107,7 @@ fn known_as(inventory: &Inventory, view: &ClusterView, name: &str) -> Result<Str
     }
 }
 
-/// Whether the host called `name` can be reached.
+/// Returns whether the host `name` is reachable.
 async fn reaches(inventory: &Inventory, reach: &Reach, name: &str) -> bool {
     match inventory.host(name) {
         Some(host) => server::session(reach, host).await.is_ok(),
@@ -115,7 +115,7 @@ async fn reaches(inventory: &Inventory, reach: &Reach, name: &str) -> bool {
     }
 }
 
-/// A finding that ends a command.
+/// Converts a safety finding into the failure that stops a command.
 pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
     let failure = Failure::new(ExitCode::Refused, format!("not safe: {finding}"));
     match &finding.hint {
@@ -125,8 +125,8 @@ pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
 }
 
 impl LeavingNode {
-    /// The node leaves, by `playbook`. In a check it is told what would be done; true when something
-    /// was, or would be.
+    /// Removes the node by running `playbook`. Returns whether anything changed, or would change in
+    /// check mode.
     async fn leave(&self, context: &Context, playbook: &str) -> Result<bool, Failure> {
         let mut inventory = if self.reachable {
             self.inventory.clone()
@@ -141,12 +141,12 @@ impl LeavingNode {
         Ok(outcome.summary.changed)
     }
 
-    /// "server2, which votes and answers" and the like.
+    /// Describes the node and its state for a confirmation prompt.
     fn describe(&self) -> String {
         let name = &self.name;
         match (&self.leaving.member, self.leaving.healthy) {
-            (Some(_), true) => format!("{name}, a server that works"),
-            (Some(_), false) => format!("{name}, a server that does not answer"),
+            (Some(_), true) => format!("{name}, a healthy server"),
+            (Some(_), false) => format!("{name}, a server that does not respond"),
             (None, _) if self.leaving.node => format!("{name}, an agent"),
             (None, _) => format!("{name}, which is not part of the cluster now"),
         }

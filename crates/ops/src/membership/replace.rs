@@ -78,7 +78,7 @@ pub async fn replace(
 fn question(node: &LeavingNode, replacement: &Replacement) -> String {
     let by = match replacement {
         Replacement::SameHost => {
-            "by itself with fresh data (what is there is set aside)".to_owned()
+            "by the same host with fresh data (its current data is moved aside)".to_owned()
         }
         Replacement::Address(address) => format!("by a fresh host at {address}"),
         Replacement::Host(name) => format!("by {name}"),
@@ -98,7 +98,7 @@ async fn find_replacement(
     let Some(with) = &request.with else {
         let Some(_) = old else {
             return Err(bad(format!("{} is not in the inventory", request.node)).hint(
-                "`k3sup-rs remove` takes a node out of the cluster that no host is left of",
+                "to remove a node whose host no longer exists, use `k3sup-rs remove`",
             ));
         };
         if !node.reachable {
@@ -108,7 +108,7 @@ async fn find_replacement(
                  the inventory; nothing was changed",
             ));
         }
-        // A host whose node works is fit for one.
+        // A host that runs a healthy node needs no preflight checks.
         if !context.options.check && !node.leaving.healthy {
             let reach = starting_connector(context, inventory)?;
             check_fitness(context, request, inventory, &reach, &request.node).await?;
@@ -118,11 +118,11 @@ async fn find_replacement(
     let (replacement, target, name) = if let Some(new) = inventory.host(with) {
         if new.name == request.node {
             return Err(bad(format!("{with} cannot replace itself under another name"))
-                .hint("leave `--with` out: the same host then joins with fresh data"));
+                .hint("omit `--with`: the same host then rejoins with fresh data"));
         }
         if old.is_some_and(|old| old.role() != new.role()) {
             return Err(bad(format!(
-                "{with} and {} are in groups of different meaning",
+                "{with} and {} have different roles in the inventory",
                 request.node
             )));
         }

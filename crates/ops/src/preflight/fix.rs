@@ -1,5 +1,5 @@
-//! What `k3sup-rs preflight --fix` mends: the memory control group that the kernel of a Raspberry Pi keeps
-//! off. It takes a word on the kernel's command line, and a restart of the machine.
+//! Implements `k3sup-rs preflight --fix`: enables the memory cgroup, which the Raspberry Pi kernel
+//! disables by default. This requires a kernel command-line parameter and a reboot.
 
 use std::time::{Duration, Instant};
 
@@ -16,22 +16,23 @@ use k3sup_rs_ssh::{RemoteError, Session};
 use crate::operation::ActiveOperation;
 use crate::{Context, server};
 
-/// How long a machine may take to come back.
+/// The timeout for a host to come back after a reboot.
 const RESTART_TIME: Duration = Duration::from_secs(600);
 
-/// How often it is looked whether it is back.
+/// The interval between checks for whether the host is back.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Longest command line that the kernel takes from the firmware, with room to spare.
+/// The maximum size of the kernel command line file, well above what the kernel accepts from the
+/// firmware.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
-/// How long the order to restart may take, in milliseconds.
+/// The timeout of the `reboot` command, in milliseconds.
 const ORDER_TIMEOUT_MS: u64 = 30_000;
 
-/// Mends the hosts that `findings` call fixable, after asking; gives whether there were any.
+/// Fixes the hosts with fixable `findings`, after confirmation. Returns whether there were any.
 ///
 /// # Errors
-/// A host that could not be mended, or did not come back; or nobody agreed.
+/// Fails if the user declines, or a host cannot be fixed or does not come back.
 pub(super) async fn fix(
     context: &Context,
     inventory: &Inventory,
@@ -44,14 +45,15 @@ pub(super) async fn fix(
     });
     let hosts: Vec<&Host> = named.collect();
     if hosts.is_empty() {
-        context.warning("note: there is nothing that --fix could mend");
+        context.warning("note: --fix found nothing that it can fix");
         return Ok(false);
     }
     let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
     let names = names.join(", ");
-    context.confirm(&format!("Turn the memory control group on and restart {names}?"))?;
+    context.confirm(&format!("Enable the memory cgroup and reboot {names}?"))?;
     let mut work = ActiveOperation::start(context, "preflight --fix", inventory)?;
-    // No kubelet runs without it, so nobody misses them.
+    // No kubelet runs without the memory cgroup, so rebooting these hosts in parallel disrupts
+    // nothing.
     let done = join_all(hosts.iter().map(|host| restarted_with_memory(reach, host))).await;
     let mut failed = Vec::new();
     for (host, done) in hosts.iter().zip(done) {
@@ -59,7 +61,7 @@ pub(super) async fn fix(
             Ok(told) => context.warning(&format!("{}: {told}", host.name)),
             Err(why) => failed.push(format!("{}: {why}", host.name)),
         }
-        work.note(&host.name, "the memory control group", done.map(Some));
+        work.note(&host.name, "enable the memory cgroup", done.map(Some));
     }
     work.end(if failed.is_empty() {
         Ok(true)
@@ -68,12 +70,12 @@ pub(super) async fn fix(
     })
 }
 
-/// Turns the memory control group of one machine on; says what was done.
+/// Enables the memory cgroup on one host and reboots it. Returns a description of the change.
 async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, String> {
     let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
     let (path, mode, text) = command_line(session.as_mut()).await?;
     if let Some(wanted) = with_memory_control_group(&text) {
-        // The partition is FAT, which knows no second names for a file: the old text is written again.
+        // The partition is FAT, which has no hard links, so the backup is written as a copy.
         let old = put(&format!("{path}.before-k3sup"), mode, text);
         change(session.as_mut(), vec![old, put(&path, mode, wanted)]).await?;
     }
@@ -86,19 +88,19 @@ async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, Str
         if let Ok(mut session) = server::session(reach, host).await
             && boot(session.as_mut()).await.is_ok_and(|now| now != before)
         {
-            return Ok(format!("restarted with the memory control group by {path}"));
+            return Ok(format!("rebooted with the memory cgroup enabled in {path}"));
         }
         if Instant::now() > end {
             let minutes = RESTART_TIME.as_secs() / 60;
             return Err(format!(
-                "it was restarted and is not back after {minutes} minutes; {path}.before-k3sup has the old \
-                 command line"
+                "the host is not back {minutes} minutes after its reboot; \
+                     {path}.before-k3sup has the old kernel command line"
             ));
         }
     }
 }
 
-/// The file with the kernel's command line: its path, mode and text.
+/// Returns the path, mode and contents of the file with the kernel command line.
 async fn command_line(session: &mut dyn Session) -> Result<(String, u32, String), String> {
     for path in COMMAND_LINES {
         let look = Read::Path { path: path.to_owned(), follow: true, hash: false };
@@ -110,7 +112,7 @@ async fn command_line(session: &mut dyn Session) -> Result<(String, u32, String)
             return Ok((path.to_owned(), facts.mode, text));
         }
     }
-    Err(format!("the kernel's command line is in none of {}", COMMAND_LINES.join(", ")))
+    Err(format!("cannot find the kernel command line in any of {}", COMMAND_LINES.join(", ")))
 }
 
 fn put(path: &str, mode: u32, text: String) -> Change {
@@ -125,8 +127,8 @@ fn put(path: &str, mode: u32, text: String) -> Change {
     }
 }
 
-/// What is another after each start of the machine: the kernel's name for it, and when its first process
-/// began, which tells in a container, too.
+/// Returns values that change with every boot: the kernel's boot ID, and the start time of PID 1,
+/// which also works in a container.
 async fn boot(session: &mut dyn Session) -> Result<(Bytes, String), String> {
     let file = |path: &str| Read::File { path: path.to_owned(), bytes_max: 4096 };
     let reads = vec![file("/proc/sys/kernel/random/boot_id"), file("/proc/1/stat")];
@@ -134,11 +136,12 @@ async fn boot(session: &mut dyn Session) -> Result<(Bytes, String), String> {
         [Observed::File(Some(id)), Observed::File(Some(stat))] => {
             Ok((id.clone(), began(&String::from_utf8_lossy(stat))))
         }
-        _ => Err("the kernel does not say when it was started".to_owned()),
+        _ => Err("cannot read the boot ID or the start time of PID 1".to_owned()),
     }
 }
 
-/// The field `starttime` of `/proc/PID/stat` (`proc_pid_stat(5)`); the second one may have blanks.
+/// Returns the field `starttime` of `/proc/PID/stat` (`proc_pid_stat(5)`). The second field may
+/// contain spaces.
 fn began(stat: &str) -> String {
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     rest.split_whitespace().nth(19).unwrap_or_default().to_owned()
@@ -148,13 +151,13 @@ async fn restart(session: &mut dyn Session) -> Result<(), String> {
     let argv = vec!["reboot".to_owned()];
     let order = CommandSpec { argv, timeout_ms: ORDER_TIMEOUT_MS, ..CommandSpec::default() };
     match session.change(vec![Change::Run(order)]).await {
-        // The machine may be gone before it answers.
+        // The host may go down before it responds.
         Err(RemoteError::Unreachable { .. }) => Ok(()),
         Err(error) => Err(error.to_string()),
         Ok(answers) => match answers.into_iter().next() {
             Some(Ok(Done::Output(output))) if output.status != 0 => {
                 let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-                Err(format!("`reboot` ended with status {}: {said}", output.status))
+                Err(format!("`reboot` exited with status {}: {said}", output.status))
             }
             Some(Err(error)) => Err(error.to_string()),
             _ => Ok(()),

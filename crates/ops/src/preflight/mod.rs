@@ -43,7 +43,7 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     run_checks(context, &inventory, context.options.limit.as_deref(), &reach, Purpose::Doctor).await
 }
 
-/// The inventory, and the way to its hosts.
+/// Returns the inventory and a connector to its hosts.
 pub(crate) fn open(context: &Context, purpose: Purpose) -> Result<(Inventory, Reach), Failure> {
     let inventory = context.inventory()?;
     if inventory.servers().next().is_none() {
@@ -55,14 +55,14 @@ pub(crate) fn open(context: &Context, purpose: Purpose) -> Result<(Inventory, Re
             observer.warning(&format!("warning: {host}: {message}"));
         }
     };
-    // A cluster that is to come up on a lab has no hosts before somebody starts them.
+    // The lab hosts of a new cluster do not exist until they are started.
     let starts = purpose == Purpose::Preflight;
     let reach = Reach::new(&inventory, &context.login()?, starts, Arc::new(told))
         .with_binaries(context.options.bin_dir.as_deref());
     Ok((inventory, reach))
 }
 
-/// Looks at the hosts of `inventory`.
+/// Runs the checks on the hosts of `inventory`.
 async fn run_checks(
     context: &Context,
     inventory: &Inventory,
@@ -77,7 +77,7 @@ async fn run_checks(
     Ok(findings)
 }
 
-/// A job that only looks.
+/// Returns a job that changes nothing.
 pub(crate) fn read_only_job<'a>(
     inventory: &Inventory,
     limit: Option<&str>,
@@ -98,11 +98,10 @@ pub(crate) fn read_only_job<'a>(
     })
 }
 
-/// Looks whether a node can come up on the host called `name`, before it takes a place in a cluster
-/// that lives.
+/// Checks that a node can start on the host `name`, before it joins a running cluster.
 ///
 /// # Errors
-/// What would stop it.
+/// Fails with the findings that would prevent it from starting.
 pub(crate) async fn check_joining_host(
     context: &Context,
     inventory: &Inventory,
@@ -111,7 +110,7 @@ pub(crate) async fn check_joining_host(
     force: bool,
 ) -> Result<(), Failure> {
     let findings = run_checks(context, inventory, None, reach, Purpose::Preflight).await?;
-    // Which data it has is judged when it joins; and what is wrong with the others is no reason.
+    // Its data is checked when it joins, and the problems of other hosts do not block it.
     let counts = |found: &&Finding| {
         found.host.as_deref() == Some(name) && !matches!(found.check, Check::Reach | Check::Data)
     };
@@ -120,7 +119,7 @@ pub(crate) async fn check_joining_host(
     if stopping.is_empty() { Ok(()) } else { Err(refusal(&stopping)) }
 }
 
-/// What happens on the way is in the findings; only warnings are told at once.
+/// A sink that reports only warnings immediately. Everything else is reported in the findings.
 pub(crate) struct WarningSink<'a>(pub(crate) &'a Context);
 
 impl EventSink for WarningSink<'_> {

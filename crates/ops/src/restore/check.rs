@@ -1,4 +1,4 @@
-//! What is checked while everything still runs.
+//! The checks that run before a restore stops anything.
 
 use k3sup_rs_cluster::protocol::{Observed, Read};
 use k3sup_rs_cluster::restore::{LogEnd, Seen};
@@ -10,11 +10,12 @@ use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
 use crate::units;
 
-/// What a server needs beside the data: log segments are made ahead.
+/// The free space that a server needs in addition to the data, because log segments are
+/// preallocated.
 const SPARE_BYTES: u64 = 128 * 1024 * 1024;
 
-/// How many times the size of a snapshot its data may take: it is compressed, and a checkpoint is
-/// written beside it.
+/// The factor by which restored data may exceed its snapshot's size: the snapshot is compressed,
+/// and a checkpoint is written next to the data.
 const GROWTH: u64 = 6;
 
 /// Returns the error for a restore that is refused before anything was touched.
@@ -22,20 +23,20 @@ pub(crate) fn refused(message: String) -> Failure {
     Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
 }
 
-/// Whether a server has the room.
+/// Checks that `free` bytes are enough to restore a snapshot of `snapshot_bytes`.
 fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
     let needed = snapshot_bytes.saturating_mul(GROWTH).saturating_add(SPARE_BYTES);
     if free >= needed {
         return Ok(());
     }
     Err(format!(
-        "not enough room: {} are free, {} may be needed",
+        "not enough disk space: {} free, up to {} needed",
         units::bytes(free),
         units::bytes(needed)
     ))
 }
 
-/// Checks everything; nothing was changed when it refuses. Gives what a person should know.
+/// Runs all checks without changing anything, and returns notes for the user.
 pub(super) async fn before(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -53,10 +54,11 @@ pub(super) async fn before(
             }
             (true, true) => {
                 let message = format!(
-                    "{} can be reached: a server that is left out would go on with its old data",
+                    "{} is reachable and cannot be left out: it would keep running with \
+                         its old data",
                     host.name
                 );
-                return Err(refused(message).hint("take --leave-out away, or switch the host off"));
+                return Err(refused(message).hint("remove --leave-out, or power off the host"));
             }
             (false, true) => notes.push(job.distribution.left_out_note(&host.name)),
             (true, false) => {}
@@ -74,7 +76,7 @@ pub(super) async fn before(
         database.map_or(0, |file| file.size)
     };
     for server in &mut servers.reached {
-        // The store may be on a disk of its own.
+        // The store may be on a separate disk.
         let read = Read::Space { path: server.data("server/db") };
         if let Some(Observed::Space { free_bytes, writable, .. }) =
             server.read(vec![read]).await?.pop()
@@ -89,16 +91,17 @@ pub(super) async fn before(
     });
     match serving {
         Some(view) => notes.push(format!(
-            "the cluster serves at revision {}: what is written until it stops stays in the data that \
-             is kept aside",
+            "the cluster is serving at revision {}: writes made until it stops remain in \
+                 the old data, which is kept aside",
             view.revision
         )),
-        None => notes.push("the cluster does not serve".to_owned()),
+        None => notes.push("the cluster is not serving".to_owned()),
     }
     Ok(notes)
 }
 
-/// The server whose log goes furthest, and what is to be said about it.
+/// Selects the server to recover from, which is `from` or the one with the most recent log, and
+/// returns it with notes for the user.
 pub(super) async fn furthest(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -109,11 +112,11 @@ pub(super) async fn furthest(
         server.view.as_ref().filter(|view| view.leader_id.is_some() && view.ready)
     }) {
         return Err(refused(format!(
-            "the cluster has its quorum: {} leads",
+            "the cluster has quorum: its leader is {}",
             view.leader_id.as_deref().unwrap_or_default()
         ))
         .hint(
-            "`k3sup-rs up` brings back what is down; `k3sup-rs restore` goes back to a snapshot",
+            "`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot",
         ));
     }
     let mut ends: Vec<(LogEnd, String)> = Vec::new();
@@ -131,9 +134,9 @@ pub(super) async fn furthest(
     let voters = members.map(|view| view.members.len()).max().unwrap_or(seen.len());
     if from.is_none() && seen.iter().all(|host| host.reachable) && data >= quorum(voters) {
         return Err(refused(format!(
-            "{data} of {voters} servers can be reached and have their data: that is a quorum"
+            "{data} of {voters} servers are reachable and have their data, which is a quorum"
         ))
-        .hint("`k3sup-rs up` starts them; `recover --from SERVER` insists"));
+        .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
     }
     ends.sort();
     let best = match from {
@@ -141,7 +144,7 @@ pub(super) async fn furthest(
         None => ends.last(),
     };
     let (end, first) = best.ok_or_else(|| {
-        refused("no server that can be reached has a log to recover from".to_owned())
+        refused("no reachable server has a log to recover from".to_owned())
     })?;
     let mut notes: Vec<String> = ends
         .iter()
@@ -150,8 +153,8 @@ pub(super) async fn furthest(
         })
         .collect();
     notes.push(format!(
-        "{first} is kept, up to entry {}. What a quorum without it acknowledged later is lost: writes \
-         that only the servers that are away know",
+        "{first} is kept, up to entry {}. Later writes that a quorum acknowledged without \
+             it, and that only the offline servers have, are lost",
         end.index
     ));
     Ok((first.clone(), notes))
@@ -165,6 +168,6 @@ mod tests {
     fn a_server_without_room_is_refused_with_both_numbers() {
         assert_eq!(room(1 << 40, 1 << 30), Ok(()));
         let refused = room(1 << 28, 1 << 30).unwrap_err();
-        assert!(refused.starts_with("not enough room: "), "{refused}");
+        assert!(refused.starts_with("not enough disk space: "), "{refused}");
     }
 }

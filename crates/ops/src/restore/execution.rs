@@ -1,4 +1,5 @@
-//! Carries out what is left, looking again after each step. Servers do steps of one kind side by side.
+//! Executes the remaining steps of a restore, and observes the servers again after each. Steps of
+//! the same kind run on the servers in parallel.
 
 use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage};
 use k3sup_rs_cluster::protocol::Change;
@@ -20,19 +21,20 @@ use crate::operation::ActiveOperation;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
 use crate::up;
 
-/// How long a reset may take: it reads and writes the whole state.
+/// The timeout of a reset, which reads and writes the entire state.
 pub(crate) const RESET_MS: u64 = 30 * 60 * 1000;
 
-/// Far more looks than any restore takes: one that turns in circles ends.
+/// The iteration limit that ends a restore which does not converge. It is far above what any
+/// restore needs.
 const LOOKS_MAX: usize = 1000;
 
-/// One restore on its way.
+/// A restore in progress.
 pub(crate) struct Execution<'a> {
     pub(crate) job: &'a RestoreJob<'a>,
     pub(crate) intent: &'a Intent,
-    /// The fence of all servers, closed.
+    /// The fence for all servers, in the closed state.
     pub(crate) fence: Fence,
-    /// The token that the cluster has in the end.
+    /// The token that the cluster has after the restore.
     pub(crate) token: Token,
 }
 
@@ -88,8 +90,8 @@ impl Execution<'_> {
         (!left_out.is_empty()).then(|| format!("all:!{}", left_out.join(":!")))
     }
 
-    /// Runs a playbook, which takes the operators' lock itself. An unreachable agent or load balancer is no failure:
-    /// it must not prevent a restore, or keep the servers fenced.
+    /// Runs a playbook, which takes the operation lock itself. An unreachable agent or load
+    /// balancer is not a failure: it must not prevent a restore, or keep the servers fenced.
     pub(crate) async fn play(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -122,7 +124,7 @@ impl Execution<'_> {
         PlaybookRun::new("restore.yml", Purpose::Reset { whole: true })
     }
 
-    /// Goes on until nothing is left.
+    /// Executes steps until none remain.
     async fn run(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -136,10 +138,11 @@ impl Execution<'_> {
                 .map_err(|halt| self.advise(RestoreJob::halted(&halt, true)))?;
             let Some(step) = steps.first().cloned() else { return Ok(()) };
             if last.as_ref() == Some(&step) {
-                let message = format!("it did not help: {}", step.words(self.intent));
+                let message = format!("the step completed but had no effect: {}", step.words(self.intent));
                 return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
             }
-            // No look between two stops: a server that has lost its quorum takes seconds to say so.
+            // Do not observe between two stops: a server that has lost quorum takes seconds to
+            // report it.
             let now = restore::together(&steps);
             now.iter().try_for_each(|step| {
                 self.job.report(&RestoreEvent::Step { intent: self.intent, step })
@@ -149,10 +152,10 @@ impl Execution<'_> {
             noted.fold(Ok(()), Result::and)?;
             last = Some(step);
         }
-        Err(self.advise(Failure::new(ExitCode::Error, "it does not come to an end")))
+        Err(self.advise(Failure::new(ExitCode::Error, "restore did not converge after 1000 iterations")))
     }
 
-    /// Notes how a step ended; a failure says where it stands.
+    /// Records the result of a step in the journal, and adds the step and advice to a failure.
     fn note(
         &self,
         work: &mut ActiveOperation,
@@ -168,17 +171,17 @@ impl Execution<'_> {
         })
     }
 
-    /// Where it stands, and what to do.
+    /// Adds hints about the cluster's current state and how to proceed.
     fn advise(&self, failure: Failure) -> Failure {
         let failure = failure.hint(
-            "no server with old data can come back by itself meanwhile: those that are not done are \
-             fenced",
+            "no server can restart with old data in the meantime: all unfinished servers \
+                 are fenced",
         );
         if self.intent.operation == Operation::Rollback {
-            return failure.hint("run `k3sup-rs restore --rollback` again to go on");
+            return failure.hint("run `k3sup-rs restore --rollback` again to continue");
         }
         failure.hint(format!(
-            "run `k3sup-rs {}` again to go on, or `k3sup-rs restore --rollback` to go back",
+            "run `k3sup-rs {}` to continue, or `k3sup-rs restore --rollback` to roll back",
             if self.intent.operation == Operation::Recover {
                 "recover"
             } else {
@@ -187,7 +190,7 @@ impl Execution<'_> {
         ))
     }
 
-    /// Does steps of one kind; gives how each ended.
+    /// Executes steps of one kind, and returns the result of each.
     async fn steps(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -235,7 +238,7 @@ impl Execution<'_> {
         Fence { stage: Stage::Open, ..self.fence.clone() }
     }
 
-    /// Takes the fence away; what was done stays known.
+    /// Removes the fence, and records the finished restore on the server.
     async fn finish(&self, server: &mut RestoreServer) -> Result<(), Failure> {
         let cluster = self.job.distribution.restored_cluster_id(self.intent, server);
         let fence = Fence { cluster, ..self.opened_fence() };

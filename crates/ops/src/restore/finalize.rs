@@ -16,17 +16,18 @@ use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use crate::operation::ActiveOperation;
 
-/// How long a node may be silent until it counts as gone: beyond what a heartbeat counts.
+/// The time to wait for an unknown node to send a heartbeat or become not ready. It exceeds the
+/// validity of a heartbeat.
 const STRANGERS_LIMIT: Duration = Duration::from_secs(90);
 
-/// How long agents may take to find the cluster again: several heartbeats.
+/// The time that agents have to reconnect to the cluster: several heartbeats.
 const AGENTS_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long K3s's members may differ, and how often they are compared meanwhile.
+/// The time for which K3s's members may differ, and the interval between comparisons.
 const AGREE_LIMIT: Duration = Duration::from_secs(15);
 const AGREE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How often nodes are looked at meanwhile.
+/// The interval for polling the nodes.
 const NODES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The old data returns with its old revision, which is below what clients of the restored cluster have seen.
@@ -45,18 +46,18 @@ pub(super) async fn run(
         job.notice("caches", STALE_CACHES)?;
     }
     if let Some(agreed) = verify_members(job, servers).await? {
-        work.note("all", "compare what the members hold", Ok(Some(agreed.clone())));
+        work.note("all", "compare the members' data", Ok(Some(agreed.clone())));
         job.notice("agreed", &agreed)?;
     }
     for node in forget_strangers(job, servers).await? {
-        let text = format!("node {node} is forgotten: it is not in the inventory and is silent");
-        work.note("all", &format!("forget node {node}"), Ok(None));
+        let text = format!("removed node {node}: it is not in the inventory and sends no heartbeats");
+        work.note("all", &format!("remove stale node {node}"), Ok(None));
         job.notice("forgotten", &text)?;
     }
     let missed = await_agents(job, servers).await?;
     if !missed.is_empty() {
         let missed = missed.join(", ");
-        let text = format!("not ready again after a minute: {missed}; `k3sup-rs doctor` says why");
+        let text = format!("still not ready after a minute: {missed}; run `k3sup-rs doctor` for the cause");
         work.note("all", "wait for agents", Err(text.clone()));
         job.notice("missed", &text)?;
     }
@@ -85,11 +86,12 @@ async fn verify_members(
         }
         return match compared {
             Ok(Some(Comparison::Different(how))) => Err(Failure::new(ExitCode::HostFailed, how).hint(
-                "`k3sup-rs replace` the one that differs; the old data is kept aside on each server",
+                "run `k3sup-rs replace` on the member that differs; the old data is kept \
+                     aside on each server",
             )),
             Ok(Some(Comparison::Equal(how))) => Ok(Some(how)),
             Err(failure) if is_best_effort => {
-                Ok(Some(format!("what the members hold was not compared: {}", failure.message)))
+                Ok(Some(format!("the members' data was not compared: {}", failure.message)))
             }
             Ok(None) => Ok(None),
             Err(failure) => Err(failure),
@@ -97,11 +99,11 @@ async fn verify_members(
     }
 }
 
-/// Compares what all members hold at one revision: the same, or not, in words. `None` when no server has
-/// a node that answers.
+/// Compares the data of all members at one revision. Returns `None` if no server has a responding
+/// node.
 ///
 /// # Errors
-/// One does not answer.
+/// Fails if a member does not return its hash.
 async fn compare(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -110,27 +112,28 @@ async fn compare(
         |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
     let mut asked = servers.reached.iter_mut().filter(asked);
     let Some(server) = asked.next() else { return Ok(None) };
-    // The first one says which revision is compared.
+    // The first member determines the revision to compare.
     let (revision, first) = hash_of(server, 0).await?;
     let mut hashes = vec![(server.name.clone(), first)];
     let others = asked.map(|server| async move {
         let (_, hash) = hash_of(server, revision).await?;
         Ok::<_, Failure>((server.name.clone(), hash))
     });
-    // All to their ends: a session whose answer is not read is of no use for the next try.
+    // Await all requests: a session with an unread response cannot be reused for the next attempt.
     for other in join_all(others).await {
         hashes.push(other?);
     }
     if hashes.iter().all(|(_, hash)| *hash == first) {
         let members = hashes.len();
         return Ok(Some(Comparison::Equal(format!(
-            "{members} of {members} members hold the same: revision {revision}, hash {first:08x}"
+            "{members} of {members} members hold the same data: revision {revision}, hash \
+                 {first:08x}"
         ))));
     }
     let each: Vec<String> =
         hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}")).collect();
     Ok(Some(Comparison::Different(format!(
-        "the members do NOT hold the same at revision {revision}: {}",
+        "the members do NOT hold the same data at revision {revision}: {}",
         each.join(", ")
     ))))
 }
@@ -139,12 +142,12 @@ async fn hash_of(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32)
     let read = server.distribution.store_hash_read(server, revision)?;
     match server.read(vec![read]).await?.last() {
         Some(Observed::StoreHash(revision, hash)) => Ok((*revision, *hash)),
-        _ => Err(Failure::new(ExitCode::HostFailed, "the executor answers something else")),
+        _ => Err(Failure::new(ExitCode::HostFailed, "unexpected reply to the store hash request")),
     }
 }
 
-/// Waits until the agents of the inventory that the cluster knows are ready. Gives those that are not
-/// after [`AGENTS_LIMIT`].
+/// Waits until the inventory's agents that are in the cluster are ready. Returns those that are
+/// still not ready after [`AGENTS_LIMIT`].
 async fn await_agents(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -164,8 +167,9 @@ async fn await_agents(
     }
 }
 
-/// Removes the records of nodes that the inventory does not have and that are silent: the snapshot
-/// knew them. One that is not in the inventory and lives stays. Gives the names of those that went.
+/// Removes the stale nodes that came from the snapshot: those that are not in the inventory and
+/// send no heartbeats. A live node stays even if it is not in the inventory. Returns the names of
+/// the removed nodes.
 async fn forget_strangers(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -190,7 +194,8 @@ async fn forget_strangers(
                 job.distribution.forget_stale_node(server, &node.name).await?;
                 gone.push(node.name.clone());
             } else if node.heartbeat_unix_s == seen {
-                // Heard of it just before the snapshot was taken, or lives: the next heartbeat tells.
+                // The node is either alive or sent a heartbeat just before the snapshot; the next
+                // heartbeat decides.
                 undecided = true;
             }
         }

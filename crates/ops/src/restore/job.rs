@@ -40,14 +40,14 @@ impl<'a> RestoreJob<'a> {
     ) -> Result<Self, Failure> {
         if context.options.limit.is_some() || !context.options.tags.is_empty() {
             let message =
-                format!("`{name}` is for the whole cluster: --limit and --tags do not go with it");
+                format!("`{name}` applies to the whole cluster and does not support --limit or --tags");
             return Err(Failure::new(ExitCode::BadInput, message)
-                .hint("--leave-out SERVER goes on without a server that cannot be reached"));
+                .hint("use --leave-out SERVER to continue without an unreachable server"));
         }
         let inventory = context.inventory()?;
         for server in leave_out {
             if !inventory.servers().any(|host| host.name == *server) {
-                let message = format!("{server} is no server of the inventory");
+                let message = format!("{server} is not a server in the inventory");
                 return Err(Failure::new(ExitCode::BadInput, message));
             }
         }
@@ -87,8 +87,9 @@ impl<'a> RestoreJob<'a> {
             && fence.past_token_hash != fence.token_hash
         {
             notes.push(
-                "the snapshot has another token than the cluster: all nodes return to the snapshot's token and \
-                 CAs; if those were replaced because they leaked, rotate them again afterwards"
+                "the snapshot has a different token from the cluster: all nodes return to \
+                     the snapshot's token and CAs; if those were replaced because they leaked, \
+                     rotate them again afterwards"
                     .to_owned(),
             );
         }
@@ -115,8 +116,8 @@ impl<'a> RestoreJob<'a> {
         Ok(RestoreOutcome::Done { operation: intent.operation, backup_directory })
     }
 
-    /// Returns the fence that all servers get, and the token that the cluster has in the end. What an earlier run
-    /// wrote into the fence stays.
+    /// Returns the fence for all servers, and the token that the cluster has after the restore.
+    /// Keeps the values that an earlier run wrote into the fence.
     async fn fence(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -183,13 +184,14 @@ impl<'a> RestoreJob<'a> {
         let mut failure = Failure::new(code, halt.to_string());
         if matches!(halt, restore::Halt::Unreachable(_)) {
             failure = failure.hint(
-                "make it reachable; or give --leave-out SERVER for each server that is gone for good",
+                "make it reachable, or pass --leave-out SERVER for each server that is \
+                     permanently lost",
             );
         }
         if begun { failure } else { failure.hint("nothing was stopped or changed") }
     }
 
-    /// Where a server has its snapshots.
+    /// Returns the snapshot directory of `server`.
     pub(super) fn snapshot_dir(&self, server: &RestoreServer) -> String {
         let installed =
             server.installed().and_then(|installed| installed.setting("etcd-snapshot-dir"));
@@ -206,7 +208,7 @@ impl<'a> RestoreJob<'a> {
         intent
     }
 
-    /// A new one, with all servers that are not left out.
+    /// Creates a new intent that includes all servers that are not left out.
     pub(super) fn intent(
         &self,
         operation: Operation,

@@ -11,7 +11,8 @@ use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
 use crate::up;
 
 impl Execution<'_> {
-    /// Brings up all nodes, updates this machine's credentials, and records that in the first server's fence.
+    /// Brings up all nodes, updates the control node's credentials, and records that in the first
+    /// server's fence.
     pub(super) async fn join(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -47,7 +48,8 @@ impl Execution<'_> {
             let names = finished.summary.unreachable.join(",");
             let variables = variables.map(|json| format!(" -e '{json}'"));
             let text = format!(
-                "cannot reach {names}; when that works again, run `k3sup-rs up --limit {names}{}`",
+                "cannot reach {names}; once reachable again, run `k3sup-rs up --limit \
+                     {names}{}`",
                 variables.unwrap_or_default()
             );
             self.job.notice("unreachable", &text)?;

@@ -43,8 +43,8 @@ pub async fn restore(
     let intent = job.intent(Operation::Restore, first, &seen, &now)?;
     notes.insert(0, snapshot.describe());
     let question = format!(
-        "Replace the state of cluster {} by this snapshot? All that was written after it is gone from \
-         the cluster (the old data is kept aside).",
+        "Replace the state of cluster {} with this snapshot? Everything written after it \
+             is removed from the cluster (the old data is kept aside).",
         job.inventory.cluster_name
     );
     job.confirm_and_execute(servers, &seen, &intent, Some(&snapshot), &notes, &question).await
@@ -85,7 +85,7 @@ pub async fn recover(
     let now = now_unix_s().to_string();
     if let Some(intent) = unfinished(&seen, &now) {
         if intent.operation != Operation::Recover {
-            let message = format!("{} is not over", intent.id);
+            let message = format!("restore {} is unfinished", intent.id);
             let advice = seen.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
             return Err(Failure::new(ExitCode::Refused, message).hint(advice.unwrap_or_default()));
         }
@@ -96,8 +96,8 @@ pub async fn recover(
     notes.extend(check::before(&job, &mut servers, &seen, &first, None).await?);
     let intent = job.intent(Operation::Recover, first, &seen, &now)?;
     let question = format!(
-        "Make {} the first server of a new cluster? What only the other servers know is gone (their \
-         data is kept aside).",
+        "Make {} the first server of a new cluster? Writes that only the other servers \
+             have are lost (their data is kept aside).",
         intent.first
     );
     job.confirm_and_execute(servers, &seen, &intent, None, &notes, &question).await
@@ -110,8 +110,8 @@ async fn continue_unfinished(
 ) -> Result<RestoreOutcome, Failure> {
     let intent = job.without_left_out(intent);
     let seen = servers.look(Some(&intent)).await?;
-    let notes = [format!("going on with {}", intent.id)];
-    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Go on?").await
+    let notes = [format!("resuming {}", intent.id)];
+    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Continue?").await
 }
 
 /// Continues the unfinished `intent` if it restores the snapshot `wanted`, and refuses otherwise.
@@ -130,14 +130,15 @@ async fn repeat(
     });
     if !same {
         let by = fences().next().map_or_else(|| {
-            "`k3sup-rs restore --resume` takes in the servers that hold data of a replaced cluster".to_owned()
+            "`k3sup-rs restore --resume` rejoins the servers that hold data of a replaced \
+                 cluster".to_owned()
         }, Fence::advice);
-        let message = format!("{} is not over: a new one cannot begin", intent.id);
+        let message = format!("cannot start a new restore: {} is unfinished", intent.id);
         return Err(Failure::new(ExitCode::Refused, message).hint(by));
     }
     let intent = job.without_left_out(intent);
-    let notes = [format!("going on with {}", intent.id)];
-    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Go on?").await
+    let notes = [format!("resuming {}", intent.id)];
+    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Continue?").await
 }
 
 async fn undo_last(
@@ -149,14 +150,14 @@ async fn undo_last(
     let intent = match left {
         Some(intent) => intent,
         None => servers.last_restore().ok_or_else(|| {
-            Failure::new(ExitCode::BadInput, "there is no restore that could be undone")
+            Failure::new(ExitCode::BadInput, "there is no restore to roll back")
         })?,
     };
     let seen = servers.look(Some(&intent)).await?;
     let intent = undo(job.without_left_out(intent), &seen);
     let seen = servers.look(Some(&intent)).await?;
     job.distribution.check_rollback(job, &mut servers, &seen).await?;
-    let notes = [format!("undoing {}", intent.id)];
-    let question = "Bring the old data back? What was written since the restore is moved aside.";
+    let notes = [format!("rolling back {}", intent.id)];
+    let question = "Roll back to the old data? Everything written since the restore is moved aside.";
     job.confirm_and_execute(servers, &seen, &intent, None, &notes, question).await
 }

@@ -65,7 +65,7 @@ pub enum RestoreEvent<'a> {
     Notice {
         /// A stable name for programs, such as `safety`, `agreed` or `unreachable`.
         kind: &'static str,
-        /// The text for people.
+        /// The human-readable text.
         message: &'a str,
     },
 }

@@ -8,25 +8,27 @@ use super::servers::RestoreServers;
 use crate::operation::ActiveOperation;
 use crate::snapshot::NewSnapshot;
 
-/// A snapshot of the present state, if it can still be taken. The old data is kept aside in any case.
+/// Takes a snapshot of the current state, if that is still possible. The old data is kept aside in
+/// any case.
 pub(super) async fn take(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
     work: &mut ActiveOperation,
 ) -> Result<(), Failure> {
     let text = match save(job, servers).await {
-        None => "the cluster does not serve: no snapshot of its present state, the old data that \
-                     is kept aside is that state"
+        None => "the cluster is not serving, so no safety snapshot was taken; the old data that \
+             is kept aside preserves the current state"
             .to_owned(),
         Some(Ok(server)) => {
-            let text = format!("a snapshot of the present state is on {server}");
-            work.note(&server, "save what goes", Ok(Some(text.clone())));
+            let text = format!("a safety snapshot of the current state is on {server}");
+            work.note(&server, "take a safety snapshot", Ok(Some(text.clone())));
             format!("{text}: {SAFETY_BASE}-{server}-…")
         }
         Some(Err(failure)) => {
-            work.note("all", "save what goes", Err(failure.message.clone()));
+            work.note("all", "take a safety snapshot", Err(failure.message.clone()));
             format!(
-                "no snapshot of the present state ({}): the old data that is kept aside is that state",
+                "cannot take a safety snapshot ({}); the old data that is kept aside \
+                     preserves the current state",
                 failure.message
             )
         }
@@ -34,10 +36,11 @@ pub(super) async fn take(
     job.notice("safety", &text)
 }
 
-/// Takes a snapshot of the state that goes, if a server serves; says where. `None`: none does.
+/// Saves a snapshot on a serving server and returns that server's name, or `None` if no server is
+/// serving.
 ///
 /// # Errors
-/// It failed: the server's own words.
+/// Fails with the server's error if the snapshot cannot be saved.
 async fn save(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,

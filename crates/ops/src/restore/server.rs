@@ -23,7 +23,7 @@ use crate::distribution::Distribution;
 /// The size limit of the fence, token and configuration files that are read, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// One server that can be reached.
+/// A reachable server.
 pub(crate) struct RestoreServer {
     pub(crate) name: String,
     pub(crate) place: Place,
@@ -34,7 +34,7 @@ pub(crate) struct RestoreServer {
     pub(crate) restored: Option<Fence>,
 }
 
-/// Writes a private file.
+/// Returns the change that writes a file with mode 0600.
 pub(crate) fn put(path: String, content: FileContent) -> Change {
     Change::PutFile {
         path,
@@ -65,12 +65,12 @@ impl RestoreServer {
         Ok(Self { name, place, facts, view: None, distribution, session, restored: None })
     }
 
-    /// Returns the directory that stands for `/` on a lab host, and an empty path on any other.
+    /// Returns the directory that acts as `/` on a lab host, and an empty path on any other.
     pub(super) fn root(&self) -> String {
         self.facts.lab_root.clone().unwrap_or_default()
     }
 
-    /// Directory of what is noted of snapshots.
+    /// Returns the directory of the snapshot metadata.
     pub(crate) fn notes(&self) -> String {
         self.distribution.snapshot_metadata_dir(&self.place, &self.root())
     }
@@ -79,12 +79,12 @@ impl RestoreServer {
         format!("{}/{below}", self.place.layout.data_dir)
     }
 
-    /// Returns the K3s server that is installed on the host, by whomever.
+    /// Returns the K3s server on the host, regardless of how it was installed.
     pub(crate) fn installed(&self) -> Option<&Installed> {
         self.facts.k3s.iter().find(|installed| installed.is_server)
     }
 
-    /// Returns what is at `path`, following links.
+    /// Returns the metadata of `path`, following links.
     pub(crate) async fn path(&mut self, path: String) -> Result<Option<PathFacts>, Failure> {
         match self.read(vec![Read::Path { path, follow: true, hash: false }]).await?.pop() {
             Some(Observed::Path(found)) => Ok(found),
@@ -118,7 +118,8 @@ impl RestoreServer {
         Ok(())
     }
 
-    /// Observes the server. With an intent, also finds what that has moved aside.
+    /// Observes the server. With an intent, also detects the data that this restore has moved
+    /// aside.
     pub(super) async fn look(&mut self, intent: Option<&Intent>) -> Result<Seen, Failure> {
         let stamp = intent.and_then(|intent| intent.id.split('-').next());
         let file = |path| Read::File { path, bytes_max: FILE_BYTES_MAX };
@@ -137,7 +138,7 @@ impl RestoreServer {
         let mut seen = Seen { name: self.name.clone(), reachable: true, ..Seen::default() };
         for (place, observed) in self.read(reads).await?.into_iter().enumerate() {
             match (place, observed) {
-                // One that cannot be read is a fence all the same.
+                // A fence file that cannot be parsed still counts as a fence.
                 (0, Observed::File(Some(text))) => {
                     seen.fence = Some(serde_json::from_slice(&text).unwrap_or_default());
                 }
@@ -163,7 +164,7 @@ impl RestoreServer {
         Ok(seen)
     }
 
-    /// Reads; every answer must be one.
+    /// Performs `reads`, and fails if any of them fails.
     pub(crate) async fn read(&mut self, reads: Vec<Read>) -> Result<Vec<Observed>, Failure> {
         let lost = |error: &dyn std::fmt::Display| {
             Failure::new(ExitCode::Unreachable, format!("{}: {error}", self.name))
@@ -175,7 +176,7 @@ impl RestoreServer {
         answers.into_iter().map(|answer| answer.map_err(failed)).collect()
     }
 
-    /// Makes changes, all of them or up to the first that fails.
+    /// Applies `changes` in order, and stops at the first failure.
     pub(crate) async fn change(&mut self, changes: Vec<Change>) -> Result<Vec<Done>, Failure> {
         let lost = |error: &dyn std::fmt::Display| {
             Failure::new(ExitCode::Unreachable, format!("{}: {error}", self.name))
@@ -188,8 +189,8 @@ impl RestoreServer {
         answers.into_iter().map(|answer| answer.map_err(failed)).collect()
     }
 
-    /// Makes the directories that a fence and a snapshot are in, as the node itself does: what agents of
-    /// K3s have there is for others to read, too.
+    /// Returns the changes that create the directories for the fence and snapshots, with the modes
+    /// that the node itself uses: other users must be able to read the K3s agent's files.
     pub(crate) fn directories(&self) -> Vec<Change> {
         let make = |path, mode| Change::MakeDirectory { path, mode, owner: None, group: None };
         let data = self.distribution.descriptor().data_dir_mode;

@@ -25,7 +25,7 @@ pub(crate) struct RestoreServers<'a> {
 }
 
 impl<'a> RestoreServers<'a> {
-    /// Connects to all that can be reached.
+    /// Connects to all reachable servers.
     pub(crate) async fn connect(job: &'a RestoreJob<'_>) -> Result<RestoreServers<'a>, Failure> {
         let reach = Reach::new(&job.inventory, &job.context.login()?, true, Arc::new(|_, _| {}))
             .with_binaries(job.context.options.bin_dir.as_deref());
@@ -50,7 +50,8 @@ impl<'a> RestoreServers<'a> {
         Ok(Self { hosts, reached, lock: None })
     }
 
-    /// Looks at all servers. With an intent, also at what it moved aside.
+    /// Observes all servers. With an intent, also detects the data that this restore has moved
+    /// aside.
     pub(crate) async fn look(&mut self, intent: Option<&Intent>) -> Result<Vec<Seen>, Failure> {
         let looks = self.reached.iter_mut().map(|server| server.look(intent));
         let looked: Vec<Seen> = join_all(looks).await.into_iter().collect::<Result<_, _>>()?;
@@ -75,12 +76,12 @@ impl<'a> RestoreServers<'a> {
         self.reached.iter_mut().find(|server| server.view.as_ref().is_some_and(serves))
     }
 
-    /// The server of this name.
+    /// Returns the server `name`.
     pub(crate) fn get(&mut self, name: &str) -> Result<&mut RestoreServer, Failure> {
         self.reached.iter_mut().find(|server| server.name == name).ok_or_else(|| unreached(name))
     }
 
-    /// Does `work` on the servers of these names, side by side; gives how it ended on each.
+    /// Runs `work` on the named servers in parallel, and returns the result for each.
     pub(crate) async fn each(
         &mut self,
         names: &[&str],
@@ -95,7 +96,7 @@ impl<'a> RestoreServers<'a> {
         join_all(each).await
     }
 
-    /// What is known of the last restore that ended.
+    /// Returns the intent of the last finished restore.
     pub(crate) fn last_restore(&self) -> Option<Intent> {
         let known = self.reached.iter().filter_map(|server| server.restored.as_ref());
         known.max_by_key(|fence| fence.since_unix_s).map(|fence| Intent {
@@ -107,7 +108,7 @@ impl<'a> RestoreServers<'a> {
         })
     }
 
-    /// Takes the operators' lock on all servers.
+    /// Takes the operation lock on all servers.
     pub(crate) async fn lock(&mut self, purpose: &str, steal: bool) -> Result<(), Failure> {
         let id = format!("{}-{}", crate::journal::now_unix_s(), std::process::id());
         self.lock = Some(id.clone());
@@ -127,18 +128,18 @@ impl<'a> RestoreServers<'a> {
         Ok(())
     }
 
-    /// Gives the lock back.
+    /// Releases the lock.
     pub(crate) async fn unlock(&mut self) {
         let Some(id) = self.lock.take() else { return };
         let each = self.reached.iter_mut().map(|server| {
             let give_back = VerbLock::give_back(&server.root(), &id);
             server.change(vec![give_back])
         });
-        // One that is lost lets it run out.
+        // On an unreachable server, the lock expires instead.
         join_all(each).await;
     }
 
-    /// Puts the snapshot on the server that is restored from it; gives where it is there.
+    /// Uploads the snapshot to the server that is restored first, and returns its path there.
     pub(super) async fn upload(
         &mut self,
         job: &RestoreJob<'_>,
@@ -162,7 +163,7 @@ impl<'a> RestoreServers<'a> {
     }
 }
 
-/// Says that the server of this name is not among those that were reached.
+/// Returns the error for a server that was not reached.
 fn unreached(name: &str) -> Failure {
     Failure::new(ExitCode::Unreachable, format!("{name} cannot be reached"))
 }

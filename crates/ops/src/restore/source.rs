@@ -1,4 +1,5 @@
-//! Which snapshot: a file of this machine, one of S3, a name on a server, or the newest one.
+//! Selects the snapshot to restore: a file on the control node, an S3 object, a name on a server,
+//! or the newest one.
 
 use std::path::{Path, PathBuf};
 
@@ -18,19 +19,19 @@ use super::servers::RestoreServers;
 use crate::snapshot::KeySource;
 use crate::units;
 
-/// A snapshot that was read to its end.
+/// A snapshot that was read and verified in full.
 pub(super) struct SelectedSnapshot {
-    /// As it was asked for.
+    /// The name or path that the user requested.
     pub(super) requested: String,
-    /// What it is.
+    /// The snapshot's metadata.
     pub(super) view: SnapshotView,
-    /// Where it is on the server that is restored first.
+    /// The path on the server that is restored first.
     pub(super) path: String,
-    /// Where it is on this machine.
+    /// The path on the control node.
     pub(super) local: Option<PathBuf>,
     /// The token that came with it in a bundle.
     pub(super) bundled_token: Option<Secret>,
-    /// What was fetched is there as long as this is.
+    /// The temporary directory of a downloaded snapshot, which is deleted on drop.
     _scratch: Option<TempDir>,
 }
 
@@ -57,7 +58,7 @@ fn bad(message: impl Into<String>) -> Failure {
     Failure::new(ExitCode::BadInput, message).hint("nothing was stopped or changed")
 }
 
-/// Finds and verifies the snapshot; gives also the server that is restored first.
+/// Finds and verifies the snapshot, and returns it with the server that is restored first.
 pub(super) async fn choose(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -73,14 +74,15 @@ pub(super) async fn choose(
     let first =
         first.ok_or_else(|| Failure::new(ExitCode::Unreachable, "no server can be reached"))?;
     if job.inventory.servers().all(|host| host.name != first) || job.is_left_out(&first) {
-        return Err(bad(format!("{first} is no server that takes part")));
+        return Err(bad(format!("{first} is not a server that takes part in the restore")));
     }
     if Path::new(wanted).is_file() {
         return local_file(job, wanted, key).map(|chosen| (chosen, first));
     }
     if key.is_given() {
         return Err(bad(format!(
-            "--passphrase-file and --identity decrypt a bundle on this machine, and there is no file {wanted}"
+            "--passphrase-file and --identity decrypt a bundle on the control node, but \
+                 there is no file {wanted}"
         )));
     }
     if let Some(path) = wanted.strip_prefix("s3://") {
@@ -91,14 +93,14 @@ pub(super) async fn choose(
     let bucket = bucket.map_err(|error| bad(chain(&error)))?;
     match find(job, servers, bucket.as_ref(), wanted, to).await? {
         SnapshotLocation::InS3(name) => {
-            let bucket = bucket.ok_or_else(|| bad("there is no S3"))?;
+            let bucket = bucket.ok_or_else(|| bad("S3 is not configured"))?;
             fetched(job, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
         }
         SnapshotLocation::On(server, path) => {
             let read = Read::Snapshot { path: path.clone() };
             let answer = servers.get(&server)?.read(vec![read]).await?.pop();
             let Some(Observed::Snapshot(Some(view))) = answer else {
-                return Err(bad(format!("{server}: {path} is gone")));
+                return Err(bad(format!("{server}: {path} no longer exists")));
             };
             let requested = wanted.clone();
             let chosen = SelectedSnapshot {
@@ -118,7 +120,7 @@ fn scratch_directory() -> Result<TempDir, Failure> {
     tempfile::tempdir().map_err(|error| bad(format!("{}: {error}", std::env::temp_dir().display())))
 }
 
-/// Reads a snapshot or a bundle on this machine.
+/// Reads a snapshot or a bundle on the control node.
 fn local_file(
     job: &RestoreJob<'_>,
     wanted: &str,
@@ -149,22 +151,23 @@ fn local_file(
     Ok(chosen)
 }
 
-/// The bucket and the name in `BUCKET/FOLDER/NAME`. Endpoint and keys are the inventory's.
+/// Returns the bucket and the name in `BUCKET/FOLDER/NAME`. The endpoint and keys come from the
+/// inventory.
 fn named_bucket<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
     let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
     if bucket.is_empty() || name.is_empty() {
-        return Err(bad("it is s3://BUCKET/FOLDER/NAME"));
+        return Err(bad("invalid S3 URL: expected s3://BUCKET/FOLDER/NAME"));
     }
     let Some(known) = &job.snapshots.s3 else {
-        return Err(bad("endpoint and keys of S3 are not known")
-            .hint("the inventory's `snapshot.s3` has them, see docs/operations/snapshot.md"));
+        return Err(bad("the S3 endpoint and keys are not configured")
+            .hint("set them in the inventory's `snapshot.s3`; see docs/operations/snapshot.md"));
     };
     let config = S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..known.clone() };
     Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad(chain(&error)))
 }
 
-/// Brings a snapshot of S3 here, for as long as the restore lasts.
+/// Downloads a snapshot from S3 to a temporary directory that lasts until the restore ends.
 async fn fetched(
     job: &RestoreJob<'_>,
     wanted: &str,
@@ -178,7 +181,7 @@ async fn fetched(
     read_here(job, wanted, here, scratch)
 }
 
-/// Reads a file of this machine to its end.
+/// Reads and verifies a snapshot file on the control node.
 fn read_here(
     job: &RestoreJob<'_>,
     wanted: &str,
@@ -201,7 +204,7 @@ fn read_here(
     )
 }
 
-/// Refuses what is damaged or of something else.
+/// Rejects a snapshot that is damaged or in an unsupported format.
 fn sound(job: &RestoreJob<'_>, chosen: SelectedSnapshot) -> Result<SelectedSnapshot, Failure> {
     let name = &chosen.view.name;
     if let Some(problem) = &chosen.view.problem {
@@ -211,7 +214,7 @@ fn sound(job: &RestoreJob<'_>, chosen: SelectedSnapshot) -> Result<SelectedSnaps
     Ok(chosen)
 }
 
-/// Where a snapshot is.
+/// The location of a snapshot.
 enum SnapshotLocation {
     /// On this server, at this path.
     On(String, String),
@@ -219,7 +222,7 @@ enum SnapshotLocation {
     InS3(String),
 }
 
-/// The newest one that is meant; on a server rather than in S3.
+/// Finds the newest snapshot that matches `wanted`, preferring a copy on a server to one in S3.
 async fn find(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -255,19 +258,19 @@ async fn find(
                     .filter(is_meant)
                     .map(|view| ((view.created_unix_s, false), SnapshotLocation::InS3(view.name))),
             ),
-            // Servers and files are enough, if they have it.
+            // An S3 failure is not fatal if a server has the snapshot.
             Err(error) => {
-                unknown = format!(" (S3 does not answer: {})", chain(&error));
-                job.context.warning(&format!("warning: S3 does not answer: {}", chain(&error)));
+                unknown = format!(" (cannot list S3: {})", chain(&error));
+                job.context.warning(&format!("warning: cannot list S3: {}", chain(&error)));
             }
         },
     }
     let newest = found.into_iter().max_by_key(|(when, _)| *when);
     newest.map(|(_, found)| found).ok_or_else(|| {
         let places = if bucket.is_some() {
-            "neither a file here nor on any server nor in S3"
+            "it is not a local file, on any server, or in S3"
         } else {
-            "neither a file here nor on any server"
+            "it is not a local file or on any server"
         };
         bad(format!("there is no snapshot {wanted}: {places}{unknown}"))
     })

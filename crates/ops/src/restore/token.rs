@@ -1,7 +1,8 @@
-//! Which token a restored cluster has.
+//! Determines the token of a restored cluster.
 //!
-//! A snapshot only works with the token that its cluster had, so a restore across a token rotation returns the cluster
-//! to the earlier token, and its rollback to the later one. No token is ever deleted from this machine.
+//! A snapshot only works with the token that its cluster had, so a restore across a token rotation
+//! returns the cluster to the earlier token, and its rollback to the later one. No token is ever
+//! deleted from the control node.
 
 use std::path::Path;
 
@@ -25,7 +26,7 @@ const ARCHIVE_PREFIX: &str = "token.old-";
 
 fn parse(text: &Secret) -> Result<Token, Failure> {
     Token::parse(text.expose())
-        .map_err(|error| Failure::new(ExitCode::BadInput, format!("the token: {error}")))
+        .map_err(|error| Failure::new(ExitCode::BadInput, format!("invalid token: {error}")))
 }
 
 fn known(inventory: &Inventory) -> Result<Option<Token>, Failure> {
@@ -36,7 +37,7 @@ fn read(path: &Path) -> Option<Token> {
     Token::parse(&files::read_private(path).ok()??).ok()
 }
 
-/// Returns the known token, all tokens on this machine, and those on the servers.
+/// Returns the known token, all tokens on the control node, and those on the servers.
 async fn candidates(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -59,7 +60,8 @@ async fn candidates(
     Ok(tokens)
 }
 
-/// Whether `token` is the one of the snapshot's cluster; `None` if the snapshot does not tell.
+/// Returns whether `token` belongs to the snapshot's cluster, or `None` if the snapshot does not
+/// record that.
 fn fits(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
     if let Some(hash) = &view.token_hash {
         return Some(secrets::matches(hash, &token.password));
@@ -89,12 +91,13 @@ pub(super) async fn of_snapshot(
         Some(token) => return Ok(Some(token.clone())),
         None if !is_locked => return Ok(None),
         None if tokens.is_empty() => {
-            "the token of the snapshot's cluster is needed, and none is known here"
+            "the token of the snapshot's cluster is required, but no token was found"
         }
         None => "the token is not the one that the cluster had when the snapshot was taken",
     };
     Err(Failure::new(ExitCode::BadInput, message)
-        .hint("a snapshot from before a token rotation needs the token of that time: give it as `-e token=…` or `-e @FILE`")
+        .hint("a snapshot from before a token rotation needs the token of that time: pass it as \
+             `-e token=…` or `-e @FILE`")
         .hint("nothing was stopped or changed"))
 }
 
@@ -130,11 +133,12 @@ pub(super) async fn of_fence(
     let found = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
     found.map(Some).ok_or_else(|| {
         let message = format!(
-            "the token that {} needs is not known here (its SHA-256 starts with {hash})",
+            "cannot find the token that {} needs (its SHA-256 starts with {hash})",
             intent.id
         );
         Failure::new(ExitCode::BadInput, message).hint(
-            "run this on the machine that started the restore, or give the token as `-e @FILE`",
+            "run this on the machine that started the restore, or pass the token as `-e \
+                 @FILE`",
         )
     })
 }

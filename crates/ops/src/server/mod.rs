@@ -26,7 +26,7 @@ pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {
     })
 }
 
-/// A server whose node answers.
+/// A server whose node responds.
 pub struct ActiveServer<'a> {
     /// The server.
     pub host: &'a Host,
@@ -36,12 +36,12 @@ pub struct ActiveServer<'a> {
     pub layout: Layout,
     /// Address and port of its supervisor.
     pub supervisor: String,
-    /// The way to it.
+    /// The open session on the server.
     pub session: Box<dyn Session>,
 }
 
-/// The first server that answers. One that sees a leader counts more than one that does not, and one
-/// that is alone in its store less than one with others.
+/// Returns the first server whose node responds. Prefers a server that sees a leader, and among
+/// those one that is not the only member of its store.
 pub async fn find_active<'a>(
     inventory: &'a Inventory,
     reach: &Reach,
@@ -66,9 +66,9 @@ pub async fn find_active<'a>(
     })
 }
 
-/// A session on a host, as the user that its variables say.
+/// Opens a session on `host`, as the user that its variables specify.
 pub async fn session(reach: &Reach, host: &Host) -> Result<Box<dyn Session>, Failure> {
-    // What is asked for is root's.
+    // Default to `become`, because the files that operations read belong to root.
     let becomes = host.r#become.enabled.unwrap_or(true);
     let user = becomes.then_some(host.r#become.user.as_str());
     let session = reach.session(&host.name, user).await;
@@ -92,15 +92,15 @@ async fn view_of<'a>(
             Ok(view.map(|view| ActiveServer { host, view: *view, layout, supervisor, session }))
         }
         Some(Err(error)) => Err(error.to_string()),
-        _ => Err("the executor answers something else".to_owned()),
+        _ => Err("unexpected reply to the cluster status request".to_owned()),
     }
 }
 
-/// The facts of a host.
+/// Gathers the facts of a host.
 pub async fn facts(session: &mut dyn Session) -> Result<Facts, String> {
     match session.read(vec![Read::Facts]).await.map_err(|error| error.to_string())?.pop() {
         Some(Ok(Observed::Facts(facts))) => Ok(*facts),
         Some(Err(error)) => Err(error.to_string()),
-        _ => Err("the executor answers something else".to_owned()),
+        _ => Err("unexpected reply to the request for host facts".to_owned()),
     }
 }

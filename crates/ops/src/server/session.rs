@@ -8,13 +8,13 @@ use k3sup_rs_runner::address::Place;
 use k3sup_rs_runner::reach::Reach;
 use k3sup_rs_ssh::Session;
 
-/// A server that was reached. The errors of its methods begin with its name.
+/// A connected server. The errors of its methods start with its name.
 pub(crate) struct ServerSession {
     /// The name in the inventory.
     pub(crate) name: String,
     /// The paths and addresses of its node.
     pub(crate) place: Place,
-    /// The directory that stands for `/` on a lab host.
+    /// The directory that acts as `/` on a lab host.
     pub(crate) lab_root: Option<String>,
     /// The open session.
     pub(crate) session: Box<dyn Session>,

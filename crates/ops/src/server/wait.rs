@@ -1,4 +1,4 @@
-//! Waits for a server that is restarting, so that a command does not take it for a dead cluster.
+//! Waits for a server that is restarting, so that a command does not mistake the cluster for dead.
 //!
 //! K3s exits when it loses its leader election, for example while etcd elects a new leader, and its
 //! service starts it again.
@@ -14,17 +14,17 @@ use k3sup_rs_runner::reach::Reach;
 use super::ActiveServer;
 use crate::context::Context;
 
-/// How long a restarting server may take to answer.
+/// The time that a restarting server has to respond.
 const RESTART_TIME: Duration = Duration::from_secs(90);
 
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns a server that answers. If none does, tries again for as long as the service of one is
-/// running or starting, up to 90 seconds.
+/// Returns a server that responds. If none does, retries for up to 90 seconds, provided that a
+/// server's service is running or starting.
 ///
 /// # Errors
-/// No server answers.
+/// Fails if no server responds.
 pub(crate) async fn wait_for_active<'a>(
     context: &Context,
     inventory: &'a Inventory,

@@ -65,7 +65,7 @@ fn read_identities(file: &Path) -> Result<Key, Failure> {
         Failure::new(ExitCode::BadInput, format!("--identity {}: {why}", file.display()))
     };
     let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
-    let text = text.ok_or_else(|| bad("it is not there".to_owned()))?;
+    let text = text.ok_or_else(|| bad("the file does not exist".to_owned()))?;
     Ok(Key::Keys(text.lines().map(Secret::new).collect()))
 }
 
@@ -74,10 +74,10 @@ fn read_passphrase(file: &Path) -> Result<Key, Failure> {
         Failure::new(ExitCode::BadInput, format!("--passphrase-file {}: {why}", file.display()))
     };
     let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
-    let text = text.ok_or_else(|| bad("it is not there".to_owned()))?;
+    let text = text.ok_or_else(|| bad("the file does not exist".to_owned()))?;
     let text = text.trim_end_matches(['\n', '\r']);
     if text.is_empty() {
-        return Err(bad("it is empty".to_owned()));
+        return Err(bad("the file is empty".to_owned()));
     }
     Ok(Key::Passphrase(Secret::new(text)))
 }

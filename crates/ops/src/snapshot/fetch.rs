@@ -20,7 +20,7 @@ use crate::cluster_state;
 use crate::context::Context;
 use crate::operation::ActiveOperation;
 
-/// A file comes in parts of so many bytes.
+/// The size of the chunks in which a file is downloaded, in bytes.
 const PART_BYTES: u32 = 8 * 1024 * 1024;
 
 /// A request to download a snapshot to the control node.
@@ -37,31 +37,32 @@ pub struct FetchRequest {
     pub key: Option<KeySource>,
 }
 
-/// Downloads and verifies a snapshot. Returns it with the place that it came from.
+/// Downloads and verifies a snapshot. Returns it with its source location.
 pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSnapshot, Failure> {
     if request.file.symlink_metadata().is_ok() {
-        let message = format!("{} exists already: choose another name", request.file.display());
+        let message = format!("{} already exists: choose another name", request.file.display());
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     let inventory = context.inventory()?;
     let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    // A person is asked before anything takes its time.
+    // Prompt for the passphrase before any slow work starts.
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
     let found = stores.list().await;
     let chosen = choose(&found, &request.name, request.from.as_deref(), &stores.problems)?;
-    // Nothing is changed on any host: nobody has to wait for anybody.
+    // No lock is needed, because nothing changes on any host.
     let mut work = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
     let fetched = keep(request, &inventory, &mut stores, &chosen, key).await;
     let noted = fetched
         .as_ref()
-        .map(|view| Some(format!("revision {}, now {}", view.revision, request.file.display())));
+        .map(|view| Some(format!("revision {}, saved as {}", view.revision, request.file.display())));
     let step = format!("fetch {}", chosen.view.name);
     work.note(&chosen.place, &step, noted.map_err(|failure| failure.message.clone()));
     Ok(StoredSnapshot { view: work.end(fetched)?, place: chosen.place })
 }
 
-/// Brings it here and puts it where it was wanted.
+/// Downloads and verifies the snapshot, and writes it to the requested file, as a bundle if there
+/// is a `key`.
 async fn keep(
     request: &FetchRequest,
     inventory: &Inventory,
@@ -72,7 +73,7 @@ async fn keep(
     let directory = k3sup_rs_core::fs::parent(&request.file).to_owned();
     let scratch = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&directory);
     let scratch = scratch.map_err(|error| cluster_state::io_failure(&directory, &error))?;
-    // A host or a bucket listed the name: it must not be a path.
+    // The name comes from a host or a bucket, so make sure that it is not a path.
     let name = &chosen.view.name;
     k3sup_rs_cluster::snapshots::check_file_name(name).map_err(|why| {
         Failure::new(ExitCode::Error, format!("cannot fetch the snapshot: its name `{name}` {why}"))
@@ -97,7 +98,8 @@ async fn keep(
     Ok(view)
 }
 
-/// The one of this name, or the newest that nothing is known against; on a server rather than in S3.
+/// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
+/// on a server to one in S3.
 fn choose(
     found: &[StoredSnapshot],
     name: &str,
@@ -122,11 +124,11 @@ fn choose(
             message.push('\n');
             message.push_str(problem);
         }
-        Failure::new(ExitCode::Error, message).hint("what there is: `k3sup-rs snapshot ls`")
+        Failure::new(ExitCode::Error, message).hint("list the snapshots with `k3sup-rs snapshot ls`")
     })
 }
 
-/// Copies the chosen one into the new file `here`.
+/// Downloads the chosen snapshot to the new file `here`.
 async fn bring(
     stores: &mut SnapshotStores,
     chosen: &StoredSnapshot,
@@ -137,11 +139,11 @@ async fn bring(
         Failure::new(ExitCode::HostFailed, message)
     };
     if chosen.place == S3 {
-        let bucket = stores.bucket.as_ref().ok_or_else(|| failed("no S3".to_owned()))?;
+        let bucket = stores.bucket.as_ref().ok_or_else(|| failed("S3 is not configured".to_owned()))?;
         let fetched = bucket.download(&chosen.view.name, here).await;
         return fetched.map_err(|error| failed(chain(&error)));
     }
-    let server = stores.server(&chosen.place).ok_or_else(|| failed("it is gone".to_owned()))?;
+    let server = stores.server(&chosen.place).ok_or_else(|| failed("the server is not connected".to_owned()))?;
     copy(server, &chosen.view, here).await.map_err(failed)
 }
 
@@ -154,8 +156,8 @@ async fn copy(server: &mut SnapshotServer, view: &SnapshotView, here: &Path) -> 
         let read = Read::FilePart { path: path.clone(), offset, bytes_max: PART_BYTES };
         let part = match server.look(read).await? {
             Observed::File(Some(part)) if !part.is_empty() => part,
-            Observed::File(_) => return Err("it went away, or became shorter".to_owned()),
-            _ => return Err("the executor answers something else".to_owned()),
+            Observed::File(_) => return Err("the file was deleted or truncated during the download".to_owned()),
+            _ => return Err("unexpected reply when reading the snapshot file".to_owned()),
         };
         offset += part.len() as u64;
         file.write_all(&part).map_err(|error| error.to_string())?;
@@ -163,16 +165,16 @@ async fn copy(server: &mut SnapshotServer, view: &SnapshotView, here: &Path) -> 
     file.seek(SeekFrom::Start(0)).and_then(|_| file.sync_all()).map_err(|error| error.to_string())
 }
 
-/// What is here now, read to its end.
+/// Reads the downloaded file in full and verifies it.
 fn judged(here: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure> {
     let mut view = inspect(here).map_err(|error| cluster_state::io_failure(here, &error))?;
     if let Some(problem) = &view.problem {
-        let message = format!("{} of {}: {problem}", chosen.view.name, chosen.place);
+        let message = format!("{} from {}: {problem}", chosen.view.name, chosen.place);
         return Err(Failure::new(ExitCode::Refused, message)
-            .hint("choose another one: `k3sup-rs snapshot verify` says which are right"));
+            .hint("choose another snapshot: `k3sup-rs snapshot verify` shows which are intact"));
     }
     if chosen.view.sha256.is_some() && view.sha256 != chosen.view.sha256 {
-        let message = format!("{} is not what was saved: its hash differs", chosen.view.name);
+        let message = format!("{} has changed since it was saved: its hash differs", chosen.view.name);
         return Err(Failure::new(ExitCode::Refused, message));
     }
     view.node.clone_from(&chosen.view.node);
@@ -180,7 +182,7 @@ fn judged(here: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure>
     Ok(view)
 }
 
-/// What goes with it.
+/// Builds the bundle's manifest: the servers, their versions, the CA hash and the token.
 async fn manifest(
     inventory: &Inventory,
     stores: &mut SnapshotStores,
@@ -206,9 +208,9 @@ async fn manifest(
         }
     }
     let Some(secret) = cluster_state::known_token(inventory)? else {
-        let message = "the cluster's token is not known here: a bundle without it is of no use";
+        let message = "cannot find the cluster's token on the control node: a bundle is unusable without it";
         return Err(Failure::new(ExitCode::Error, message)
-            .hint("put it into the inventory (`token`), or fetch with --plain"));
+            .hint("set `token` in the inventory, or fetch with --plain"));
     };
     let token = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;

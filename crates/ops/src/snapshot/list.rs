@@ -22,7 +22,7 @@ impl SnapshotList {
         if self.problems.is_empty() {
             return Ok(());
         }
-        let message = format!("not everything was looked at\n{}", self.problems.join("\n"));
+        let message = format!("some snapshot locations could not be listed\n{}", self.problems.join("\n"));
         Err(Failure::new(ExitCode::Unreachable, message))
     }
 
@@ -33,7 +33,7 @@ impl SnapshotList {
         if names.is_empty() {
             return Ok(());
         }
-        let message = format!("not right: {}", names.join(", "));
+        let message = format!("damaged snapshots: {}", names.join(", "));
         Err(Failure::new(ExitCode::Error, message).hint("take a new one: `k3sup-rs snapshot save`"))
     }
 }
@@ -87,10 +87,11 @@ pub async fn verify(
     Ok(SnapshotList { snapshots, problems: stores.problems })
 }
 
-/// The newest of each place.
+/// Returns the newest snapshot of each location.
 fn newest(listed: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
     let mut newest: Vec<StoredSnapshot> = Vec::new();
-    // Oldest first: a later one of the same place takes over.
+    // The list is sorted oldest first, so a later snapshot replaces an earlier one of the same
+    // location.
     for found in listed {
         newest.retain(|other| other.place != found.place);
         newest.push(found);
@@ -98,28 +99,28 @@ fn newest(listed: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
     newest
 }
 
-/// Reads one to its end, where it is or, from S3, here.
+/// Reads a snapshot in full and verifies it: on its server, or on the control node if it is in S3.
 async fn judged(stores: &mut SnapshotStores, found: StoredSnapshot) -> StoredSnapshot {
     let read = if found.place == S3 {
         fetched(stores, &found).await
     } else {
         match stores.server(&found.place) {
             Some(server) => server.verify(&found.view.name).await,
-            None => Err("the server is gone".to_owned()),
+            None => Err("the server is not connected".to_owned()),
         }
     };
     let mut judged = found.clone();
     match read {
         Ok(Some(mut view)) => {
             if found.view.sha256.is_some() && found.view.sha256 != view.sha256 {
-                let why = "it is another file than the one that was saved: its hash differs";
+                let why = "the file has changed since it was saved: its hash differs";
                 view.problem.get_or_insert_with(|| why.to_owned());
             }
             view.location.clone_from(&found.view.location);
             view.node.clone_from(&found.view.node);
             judged.view = view;
         }
-        Ok(None) => judged.view.problem = Some("it went away".to_owned()),
+        Ok(None) => judged.view.problem = Some("the file no longer exists".to_owned()),
         Err(problem) => judged.view.problem = Some(problem),
     }
     if let (None, Some(server)) = (&judged.view.problem, stores.server(&found.place)) {
@@ -132,7 +133,7 @@ async fn fetched(
     stores: &SnapshotStores,
     found: &StoredSnapshot,
 ) -> Result<Option<k3sup_rs_cluster::snapshots::SnapshotView>, String> {
-    let bucket = stores.bucket.as_ref().ok_or("no S3")?;
+    let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     let here = scratch.path().join(&found.view.name);
     bucket.download(&found.view.name, &here).await.map_err(|error| chain(&error))?;

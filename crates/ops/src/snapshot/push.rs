@@ -70,8 +70,8 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     let name = request.name.as_ref().unwrap_or(usual).clone();
     let named = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
     if !named {
-        let message = format!("`{name}` is not the name of a snapshot: NAME-NODE-SECONDS[.zip]");
-        return Err(Failure::new(ExitCode::BadInput, message).hint("give it one with --as"));
+        let message = format!("`{name}` is not a valid snapshot name: expected NAME-NODE-SECONDS[.zip]");
+        return Err(Failure::new(ExitCode::BadInput, message).hint("specify a name with --as"));
     }
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
     let there = match &request.to {
@@ -89,7 +89,7 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     }
     let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
         let to = &outcome.server;
-        let server = stores.server(to).ok_or_else(|| failed(format!("{to} is gone")))?;
+        let server = stores.server(to).ok_or_else(|| failed(format!("{to} is not connected")))?;
         let sent = send(server, &path, &outcome.snapshot, &outcome.name).await;
         let noted = sent.as_ref().map(|_| Some(outcome.describe()));
         work.note(to, "push", noted.map_err(|failure| failure.message.clone()));
@@ -105,7 +105,8 @@ fn failed(why: String) -> Failure {
     Failure::new(ExitCode::HostFailed, why)
 }
 
-/// Brings it to the server and reads it there; false when it was there already.
+/// Uploads the snapshot to `server` and verifies it there. Returns `false` if the server already
+/// had it.
 async fn send(
     server: &mut SnapshotServer,
     path: &Path,
@@ -116,9 +117,9 @@ async fn send(
         if known.sha256 == view.sha256 {
             return Ok(false);
         }
-        let message = format!("{} has another snapshot of the name {name}", server.name);
+        let message = format!("{} already has a different snapshot named {name}", server.name);
         return Err(Failure::new(ExitCode::Refused, message)
-            .hint("give it another name with --as, or remove that one first"));
+            .hint("choose another name with --as, or remove the existing snapshot first"));
     }
     let changes = changes(server, path, view, name)?;
     let answers = server.session.change(changes).await;
@@ -128,18 +129,18 @@ async fn send(
     }
     let found = server.verify(name).await.map_err(failed)?.unwrap_or_default();
     if found.problem.is_some() || found.sha256 != view.sha256 {
-        return Err(failed(format!("{name} on {} is not what was sent", server.name)));
+        return Err(failed(format!("{name} on {} does not match the uploaded file", server.name)));
     }
     Ok(true)
 }
 
-/// Whether it may be brought to a server of this inventory.
+/// Checks that the snapshot is intact and in the format of this inventory's distribution.
 fn fits(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
     if let Some(problem) = &view.problem {
         return Err(Failure::new(ExitCode::Refused, problem.clone()));
     }
     if view.unhashed {
-        let why = "it has no hash at its end: use one that `etcd-snapshot save` made";
+        let why = "the snapshot has no hash at its end: use one made by `etcd-snapshot save`";
         return Err(Failure::new(ExitCode::Refused, why));
     }
     let descriptor = distribution::describe(inventory.distribution);
@@ -151,7 +152,7 @@ fn fits(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
         SnapshotFormat::Etcd => "etcd or K3s",
     };
     let own = descriptor.name;
-    let message = format!("it is a snapshot of {other}, and the inventory's cluster is {own}'s");
+    let message = format!("this is a snapshot of {other}, but the inventory's cluster runs {own}");
     Err(Failure::new(ExitCode::Refused, message))
 }
 
@@ -173,7 +174,8 @@ fn changes(
     Ok([vec![directory_of(&to), put(&to, local)], noting].concat())
 }
 
-/// Keeps the bundle's token when none is known here. Another one stays, and that is said.
+/// Stores the bundle's token if the cluster has no known token. A different known token is kept,
+/// with a warning.
 fn keep_token(
     context: &Context,
     inventory: &Inventory,
@@ -190,7 +192,8 @@ fn keep_token(
     let password = |secret: &Secret| Token::parse(secret.expose()).map(|token| token.password).ok();
     if password(&known) != password(&token.0) {
         context.warning(
-            "warning: the bundle's token is not the one known here: a restore wants the bundle's",
+            "warning: the bundle's token differs from the cluster's known token: a \
+                 restore needs the bundle's",
         );
     }
     Ok(())

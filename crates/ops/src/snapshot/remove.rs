@@ -15,7 +15,7 @@ use crate::operation::ActiveOperation;
 pub struct PruneRequest {
     /// The number to keep for each server. By default, the inventory's retention, or 5.
     pub keep: Option<usize>,
-    /// The start of their names. By default, that of scheduled snapshots.
+    /// The name prefix of the snapshots to prune. By default, that of scheduled snapshots.
     pub name: Option<String>,
     /// Removes only from this server, or from [`S3`].
     pub from: Option<String>,
@@ -114,7 +114,7 @@ async fn confirm_and_remove(
             problems: stores.problems,
         }));
     }
-    context.confirm(&format!("Remove {} snapshot files for good?", chosen.len()))?;
+    context.confirm(&format!("Permanently remove {} snapshot files?", chosen.len()))?;
     let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
         remove_all(context, stores, work, chosen).await
     };
@@ -156,10 +156,10 @@ async fn remove_all(
 
 async fn remove_one(stores: &mut SnapshotStores, found: &StoredSnapshot) -> Result<(), String> {
     if found.place == S3 {
-        let bucket = stores.bucket.as_ref().ok_or("no S3")?;
+        let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
         return bucket.remove(&found.view.name).await.map_err(|error| chain(&error));
     }
-    let server = stores.server(&found.place).ok_or("the server is gone")?;
+    let server = stores.server(&found.place).ok_or("the server is not connected")?;
     let name = &found.view.name;
     if let Some(delete) = server.distribution.forget_snapshot_request(&server.place, name) {
         // The file is removed below in any case: the node may be down, and K3s

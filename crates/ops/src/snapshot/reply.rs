@@ -9,7 +9,7 @@ pub(crate) struct NewSnapshot {
     pub(crate) name: String,
     /// Its path, if the server reported one.
     pub(crate) path: Option<String>,
-    /// What went wrong although the file was saved.
+    /// An error that occurred although the file was saved.
     pub(crate) warning: Option<String>,
 }
 

@@ -24,7 +24,7 @@ pub enum SaveTarget {
 /// A request to save a snapshot.
 #[derive(Clone, Debug)]
 pub struct SaveRequest {
-    /// The start of the snapshot's name. The server's name and the time follow.
+    /// The prefix of the snapshot's name. The server's name and the time follow.
     pub name: String,
     /// The servers that save one.
     pub target: SaveTarget,
@@ -111,7 +111,8 @@ pub fn describe_saved(view: &SnapshotView) -> String {
     format!("{name} saved and verified: revision {revision}, {bytes}")
 }
 
-/// Takes one on a server, and reads it there; with what did not work beside it.
+/// Saves a snapshot on `server` and verifies it there. Also returns any warning, such as a failed
+/// S3 upload.
 async fn take(
     server: &mut SnapshotServer,
     base: &str,
@@ -122,9 +123,9 @@ async fn take(
     let answer = answer.transpose().map_err(|error| error.to_string())?;
     let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;
     let view = server.verify_at(path.unwrap_or_else(|| server.path(&name))).await?;
-    let view = view.ok_or_else(|| format!("{name} is not there"))?;
+    let view = view.ok_or_else(|| format!("{name} was reported as saved, but the file does not exist"))?;
     if let Some(problem) = &view.problem {
-        return Err(format!("{name} was saved and is not right: {problem}"));
+        return Err(format!("{name} was saved but is damaged: {problem}"));
     }
     if !server.distribution.descriptor().writes_snapshot_metadata {
         server.note(&view).await;

@@ -1,4 +1,4 @@
-//! The inventory's `snapshot`: when snapshots are taken, how many stay, and S3.
+//! Parses the inventory's `snapshot` variable: the schedule, the retention and S3.
 
 use std::path::PathBuf;
 
@@ -15,23 +15,23 @@ use serde_json::{Value as Json, json};
 
 use crate::distribution::{self, Descriptor};
 
-/// What a scheduled snapshot's name begins with when nothing else is said: K3s's.
+/// The default name prefix of scheduled snapshots, the same as in K3s.
 const NAME_DEFAULT: &str = "etcd-snapshot";
 
-/// The inventory's `snapshot` as this machine uses it.
+/// The parts of the inventory's `snapshot` variable that the control node uses.
 #[derive(Clone, Debug)]
 pub struct SnapshotSettings {
-    /// What the names of scheduled ones begin with.
+    /// The name prefix of scheduled snapshots.
     pub name: String,
-    /// Directory on the servers, when it is not K3s's.
+    /// The snapshot directory on the servers, unless it is K3s's default.
     pub dir: Option<String>,
-    /// How many scheduled ones each server keeps.
+    /// The number of scheduled snapshots that each server keeps.
     pub retention: Option<usize>,
-    /// S3.
+    /// The S3 settings.
     pub s3: Option<S3Config>,
 }
 
-/// As it is written.
+/// The `snapshot` variable as written in the inventory.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Written {
@@ -44,7 +44,7 @@ struct Written {
     monitor: Json,
 }
 
-/// As it is written under `monitor`, for the manifest's template.
+/// The settings under `monitor` as written, which the manifest's template uses.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct WrittenMonitor {
@@ -53,7 +53,7 @@ struct WrittenMonitor {
     max_age_minutes: Option<u32>,
 }
 
-/// As it is written under `s3`.
+/// The settings under `s3` as written.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct WrittenS3 {
@@ -71,7 +71,7 @@ struct WrittenS3 {
     retention: Option<usize>,
     proxy: Option<String>,
     timeout: Option<String>,
-    /// A Secret of the cluster in which K3s finds all of this.
+    /// The Kubernetes Secret from which K3s reads all S3 settings.
     config_secret: Option<String>,
 }
 
@@ -102,10 +102,10 @@ impl WrittenS3 {
     }
 }
 
-/// Reads `snapshot` of the first server; nothing said is the default.
+/// Reads the `snapshot` variable of the first server. Unset values get their defaults.
 ///
 /// # Errors
-/// What in it cannot be meant.
+/// Fails if a setting is invalid.
 pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
     let Some(host) = inventory.servers().next() else {
         return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
@@ -163,7 +163,7 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
     Ok(SnapshotSettings { name, dir: configured(), retention: written.retention, s3 })
 }
 
-/// Whether the jobs that watch snapshots can be meant so.
+/// Validates the settings of the snapshot monitor.
 fn check_monitor(
     written: &Written,
     distribution: &Descriptor,
@@ -178,8 +178,8 @@ fn check_monitor(
     };
     if !distribution.has_kubernetes {
         return Err(
-            "monitor: is for `distribution: k3s`; this program's own servers say by themselves \
-                    when a snapshot is overdue (`status`, /metrics)"
+            "monitor: is for `distribution: k3s`; built-in nodes report an overdue \
+                 snapshot themselves (`status`, /metrics)"
                 .to_owned(),
         );
     }
@@ -188,15 +188,15 @@ fn check_monitor(
         return Err(format!("monitor: with {why} there are no snapshots to watch"));
     }
     if monitor.image.is_some_and(|image| image.is_empty() || image.contains(char::is_whitespace)) {
-        return Err("monitor: `image` is no name of an image".to_owned());
+        return Err("monitor: `image` is not a valid image name".to_owned());
     }
     if monitor.max_age_minutes == Some(0) {
-        return Err("monitor: `max_age_minutes` is 0: no snapshot is ever so young".to_owned());
+        return Err("monitor: `max_age_minutes` must be greater than 0".to_owned());
     }
     monitor.schedule.map_or(Ok(()), |text| cron_job_takes(&text))
 }
 
-/// Whether K3s can find S3's settings in a Secret called `name`.
+/// Checks that K3s can read the S3 settings from a Secret called `name`.
 fn check_secret(name: &str, distribution: &Descriptor) -> Result<(), String> {
     if !distribution.has_kubernetes {
         return Err(
@@ -216,7 +216,7 @@ fn check_secret(name: &str, distribution: &Descriptor) -> Result<(), String> {
     Err("s3: config_secret: a Secret's name has lower-case letters, digits, `-` and `.`".to_owned())
 }
 
-/// A parser's message without the value that it quotes.
+/// Returns a parser's error message without the value that it quotes.
 fn without_values(message: &str) -> String {
     let cut = message.split_once(": string \"").or_else(|| message.split_once(": integer `"));
     cut.map_or_else(|| message.to_owned(), |(kind, _)| kind.to_owned())

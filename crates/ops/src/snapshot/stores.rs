@@ -1,4 +1,4 @@
-//! Where a cluster's snapshots are: each server's directory, and S3.
+//! The locations of a cluster's snapshots: each server's directory, and S3.
 
 use std::path::Path;
 
@@ -23,17 +23,17 @@ use crate::operation::ActiveOperation;
 /// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
 pub const S3: &str = "s3";
 
-/// A server that is reached.
+/// A connected server.
 pub(super) struct SnapshotServer {
     pub(super) name: String,
     pub(super) session: Box<dyn Session>,
     pub(super) place: Place,
     pub(super) distribution: &'static dyn Distribution,
-    /// Directory that stands for `/`; empty outside a lab.
+    /// The directory that acts as `/`; empty outside a lab.
     root: String,
-    /// Its snapshots.
+    /// The snapshot directory.
     pub(super) dir: String,
-    /// What was noted of them.
+    /// The directory of the snapshot metadata.
     pub(super) metadata: String,
 }
 
@@ -48,19 +48,19 @@ pub struct StoredSnapshot {
     pub view: SnapshotView,
 }
 
-/// All places that answer.
+/// All reachable snapshot locations.
 pub(super) struct SnapshotStores {
     pub(super) servers: Vec<SnapshotServer>,
     pub(super) bucket: Option<Bucket>,
-    /// Who does not answer, and why.
+    /// One message for each location that could not be used.
     pub(super) problems: Vec<String>,
 }
 
 impl SnapshotStores {
-    /// Reaches all servers at once.
+    /// Connects to all servers in parallel.
     ///
     /// # Errors
-    /// None of them is reached, and there is no S3 either.
+    /// Fails if no server is reachable and there is no S3 bucket either.
     pub(super) async fn open(
         inventory: &Inventory,
         reach: &Reach,
@@ -83,13 +83,13 @@ impl SnapshotStores {
             }
         };
         if servers.is_empty() && bucket.is_none() {
-            let message = format!("no server is reached\n{}", problems.join("\n"));
+            let message = format!("no server is reachable\n{}", problems.join("\n"));
             return Err(Failure::new(ExitCode::Unreachable, message));
         }
         Ok(Self { servers, bucket, problems })
     }
 
-    /// The snapshots of all places, oldest first.
+    /// Lists the snapshots of all locations, oldest first.
     pub(super) async fn list(&mut self) -> Vec<StoredSnapshot> {
         let mut found = Vec::new();
         let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
@@ -147,10 +147,10 @@ impl SnapshotStores {
     pub(super) fn not_found(&self, name: &str) -> Failure {
         let message = format!("there is no snapshot {name}\n{}", self.problems.join("\n"));
         Failure::new(ExitCode::Error, message.trim_end())
-            .hint("what there is: `k3sup-rs snapshot ls`")
+            .hint("list the snapshots with `k3sup-rs snapshot ls`")
     }
 
-    /// The server of this name.
+    /// Returns the server `name`.
     pub(super) fn server(&mut self, name: &str) -> Option<&mut SnapshotServer> {
         self.servers.iter_mut().find(|server| server.name == name)
     }
@@ -201,11 +201,11 @@ impl SnapshotServer {
                 }
                 Ok(views)
             }
-            _ => Err("the executor answers something else".to_owned()),
+            _ => Err("unexpected reply to the snapshot listing".to_owned()),
         }
     }
 
-    /// Reads a snapshot to its end on the host; `None` when it is not there.
+    /// Reads a snapshot in full on the host. Returns `None` if it does not exist.
     pub(super) async fn verify(&mut self, name: &str) -> Result<Option<SnapshotView>, String> {
         self.verify_at(self.path(name)).await
     }
@@ -214,27 +214,28 @@ impl SnapshotServer {
     pub(super) async fn verify_at(&mut self, path: String) -> Result<Option<SnapshotView>, String> {
         match self.look(Read::Snapshot { path }).await? {
             Observed::Snapshot(view) => Ok(view.map(|view| *view)),
-            _ => Err("the executor answers something else".to_owned()),
+            _ => Err("unexpected reply to the snapshot verification".to_owned()),
         }
     }
 
-    /// What notes a snapshot that was read to its end, for the next list.
+    /// Returns the changes that store the metadata of a verified snapshot, for later listings.
     pub(super) fn noting(&self, view: &SnapshotView) -> Result<Vec<Change>, String> {
         let note = format!("{}/{}", self.metadata, view.name);
         let noted = serde_json::to_vec(view).map_err(|error| error.to_string())?;
         Ok(vec![directory_of(&note), put(&note, FileContent::Bytes(Bytes::from(noted)))])
     }
 
-    /// Notes it. Without a note the list only says less.
+    /// Stores the metadata of a verified snapshot. A failure is only logged, because listings then
+    /// merely show less detail.
     pub(super) async fn note(&mut self, view: &SnapshotView) {
         let Ok(changes) = self.noting(view) else { return };
         let answers = self.session.change(changes).await.unwrap_or_default();
         for error in answers.into_iter().filter_map(Result::err) {
-            tracing::warn!("{}: {} is not noted as verified: {error}", self.name, view.name);
+            tracing::warn!("{}: cannot record {} as verified: {error}", self.name, view.name);
         }
     }
 
-    /// Where the snapshot of this name is.
+    /// Returns the path of the snapshot `name`.
     pub(super) fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.dir)
     }
@@ -246,7 +247,7 @@ impl SnapshotServer {
     }
 }
 
-/// Makes the directory in which `path` is.
+/// Returns the change that creates the parent directory of `path`.
 pub(super) fn directory_of(path: &str) -> Change {
     let above = Path::new(path).parent().unwrap_or(Path::new("/"));
     Change::MakeDirectory {
@@ -257,7 +258,7 @@ pub(super) fn directory_of(path: &str) -> Change {
     }
 }
 
-/// Writes a file for root alone.
+/// Returns the change that writes a file with mode 0600.
 pub(super) fn put(path: &str, content: FileContent) -> Change {
     Change::PutFile {
         path: path.to_owned(),

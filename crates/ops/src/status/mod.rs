@@ -9,8 +9,8 @@ pub use monitor::{Monitor, Sample};
 
 use crate::{Context, distribution, server};
 
-/// Returns the cluster as the first server that answers sees it. If none answers, the error
-/// explains the state of each.
+/// Returns the cluster view of the first server that responds. If none responds, the error explains
+/// the state of each.
 pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
     let inventory = context.inventory()?;
     let reach = context.connector(&inventory)?;
@@ -38,7 +38,7 @@ pub fn ensure_writable(context: &Context, view: &ClusterView) -> Result<(), Fail
     }
     match view.alarms.iter().find(|alarm| !alarm.starts_with("NOSPACE")) {
         Some(alarm) => Err(failure(&format!("the store has the alarm {alarm}"))
-            .hint(format!("k3sup-rs doctor {flags} says what to do"))),
+            .hint(format!("run k3sup-rs doctor {flags} for advice"))),
         None if view.alarms.is_empty() => Ok(()),
         None => Err(failure(
             "the store refuses all writes: it has reached its quota, or a disk is full",

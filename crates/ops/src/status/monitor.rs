@@ -16,7 +16,7 @@ use crate::{Context, server};
 /// The state of a cluster and its hosts at one moment.
 #[derive(Debug)]
 pub struct Sample {
-    /// The cluster, if a server answered.
+    /// The cluster, if a server responded.
     pub cluster: Option<ClusterView>,
     /// The name of each host, and its load or the reason why it is unknown.
     pub hosts: Vec<(String, Result<Vitals, String>)>,
@@ -52,7 +52,7 @@ impl<'a> Monitor<'a> {
     }
 }
 
-/// A host, and the way to it while it is there.
+/// A monitored host, and its session while it is connected.
 struct Watched<'a> {
     host: &'a Host,
     session: Option<(Box<dyn Session>, Place)>,
@@ -65,11 +65,11 @@ impl Watched<'_> {
         }
         match self.ask(Read::Measure(Measure::Vitals)).await? {
             Observed::Measured(Measured::Vitals(vitals)) => Ok(vitals),
-            _ => Err("the executor answers something else".to_owned()),
+            _ => Err("unexpected reply to the request for the host's load".to_owned()),
         }
     }
 
-    /// The cluster as its node sees it.
+    /// Returns the cluster as this host's node sees it.
     async fn view(&mut self) -> Option<ClusterView> {
         let read = self.session.as_ref()?.1.cluster_read();
         match self.ask(read).await {
@@ -96,7 +96,7 @@ impl Watched<'_> {
         match session.read(vec![read]).await.map(|mut answers| answers.pop()) {
             Ok(Some(Ok(observed))) => Ok(observed),
             Ok(Some(Err(error))) => Err(error.to_string()),
-            Ok(None) => Err("the host does not answer".to_owned()),
+            Ok(None) => Err("the host does not respond".to_owned()),
             Err(error) => {
                 self.session = None;
                 Err(error.to_string())

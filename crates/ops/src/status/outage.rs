@@ -1,4 +1,4 @@
-//! Explains why no server answers: a full store, a crash, a restart, or stopped services.
+//! Explains why no server responds: a full store, a crash, a restart, or stopped services.
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
@@ -10,7 +10,7 @@ use k3sup_rs_runner::reach::Reach;
 use crate::distribution;
 use crate::server::ServerSession;
 
-/// The state of a server whose node does not answer.
+/// The state of a server whose node does not respond.
 #[derive(Debug, PartialEq, Eq)]
 enum ServerState {
     Stopped,
@@ -21,8 +21,8 @@ enum ServerState {
     StoreFull,
 }
 
-/// Adds the state of each reached server's service, and advice, to the error that none answers.
-/// `flags` names the inventory in suggested commands.
+/// Adds the state of each reached server's service, and advice, to the error that no server
+/// responds. `flags` names the inventory in suggested commands.
 pub(super) async fn explain(
     silence: Failure,
     inventory: &Inventory,
@@ -38,7 +38,8 @@ pub(super) async fn explain(
     with_states(silence, &states, flags)
 }
 
-/// Returns whether a line of the error says that this server was reached, but its node is silent.
+/// Returns whether a line of the error reports that `server` was reached, but its node did not
+/// respond.
 fn is_about(line: &str, server: &str) -> bool {
     line.strip_prefix(server) == Some(": no node answers")
 }
@@ -86,7 +87,8 @@ fn with_states(mut failure: Failure, states: &[(&str, ServerState)], flags: &str
         any(|state| matches!(state, ServerState::Starting | ServerState::Restarting(_)));
     if is_starting {
         failure = failure.hint(format!(
-            "a start can take a minute or two: look again; if it lasts, run k3sup-rs doctor {flags}"
+            "startup can take a minute or two: try again; if this persists, run k3sup-rs \
+                 doctor {flags}"
         ));
     }
     if !is_starting || any(|state| *state == ServerState::Stopped) {
@@ -110,7 +112,7 @@ mod tests {
         let restarting = text(ServerState::Restarting("leaderelection lost".to_owned()));
         assert!(restarting.contains("is restarting after: leaderelection lost\ns2: timed out"));
         for text in [restarting, text(ServerState::Starting)] {
-            assert!(text.contains("look again") && !text.contains("k3sup-rs up"), "{text}");
+            assert!(text.contains("try again") && !text.contains("k3sup-rs up"), "{text}");
         }
         let full = text(ServerState::StoreFull);
         assert!(full.contains("quota") && full.contains("k3sup-rs defrag -i inv"), "{full}");

@@ -1,5 +1,5 @@
-//! The drill's clients: they write all the time, and note what was acknowledged and when. To what they
-//! write they do not know.
+//! The drill's clients, which write continuously and record which writes were acknowledged and
+//! when. They are independent of the distribution.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +14,10 @@ use super::Drill;
 use crate::distribution::verify::StoreClient;
 use crate::journal;
 
-/// After a try that failed.
+/// The delay after a failed write.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What all that goes on during a drill has in common.
+/// The state that all tasks of a drill share.
 #[derive(Clone)]
 pub(crate) struct DrillState {
     started_at: Instant,
@@ -25,32 +25,33 @@ pub(crate) struct DrillState {
     leaders: Arc<Mutex<Leaders>>,
 }
 
-/// Who led.
+/// The leaders observed during a drill.
 #[derive(Default)]
 struct Leaders {
-    /// The newest term that anybody told of.
+    /// The newest term that any member reported.
     term: u64,
-    /// When which member was first seen to lead, by its number as a view of the cluster has it.
+    /// The time at which each leader was first seen, and its member ID as in the cluster view.
     seen: Vec<(u64, String)>,
 }
 
 impl DrillState {
-    /// Begins now.
+    /// Creates the state and starts the drill's clock.
     fn start() -> Self {
         Self { started_at: Instant::now(), over: Arc::default(), leaders: Arc::default() }
     }
 
-    /// Milliseconds since it began.
+    /// Returns the milliseconds since the drill started.
     pub(super) fn elapsed_ms(&self) -> u64 {
         u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether it has ended.
+    /// Returns whether the drill has ended.
     pub(crate) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Takes in who leads. Who is behind tells of an older term.
+    /// Records the current leader. Ignores reports of an older term, which come from lagging
+    /// members.
     pub(crate) fn record_leader(&self, term: u64, leader: String) {
         let mut leaders = self.leaders.lock();
         if term < leaders.term {
@@ -70,13 +71,13 @@ pub(super) struct Clients {
     watcher: JoinHandle<()>,
 }
 
-/// What they saw.
+/// The observations of the drill's clients.
 pub(super) struct WriteLog {
-    /// By client.
+    /// The write history of each client.
     pub(super) seen: Vec<Seen>,
-    /// Keys that were acknowledged; the value is the key.
+    /// The acknowledged keys. The value of each is the key itself.
     pub(super) acknowledged: Vec<String>,
-    /// When which member was first seen to lead.
+    /// The time at which each leader was first seen, and its member ID.
     pub(super) leaders: Vec<(u64, String)>,
 }
 
@@ -104,7 +105,7 @@ impl Clients {
         &self.state
     }
 
-    /// Ends them.
+    /// Stops the clients and returns their observations.
     pub(super) async fn stop(self) -> WriteLog {
         self.state.over.store(true, Ordering::Relaxed);
         self.watcher.abort();
@@ -119,7 +120,8 @@ impl Clients {
     }
 }
 
-/// Writes one key after another, each until it is acknowledged, through one endpoint until that fails.
+/// Writes keys one after another, retrying each until it is acknowledged. Fails over to the next
+/// endpoint after a failed write.
 async fn write(
     clients: Vec<Box<dyn StoreClient>>,
     prefix: String,

@@ -49,7 +49,7 @@ impl Endpoints {
     }
 }
 
-/// Where the load balancers are that balance `port`.
+/// Returns the URLs of the load balancers that forward `port`.
 fn balancers(inventory: &Inventory, port: u16) -> Vec<String> {
     let engine = Engine::new();
     let ports = format!("{port} in (loadbalancer_ports | default([{port}])) and 'yes'");
@@ -58,7 +58,7 @@ fn balancers(inventory: &Inventory, port: u16) -> Vec<String> {
     };
     let mut urls: Vec<String> = Vec::new();
     for host in inventory.hosts.iter().filter(balances) {
-        // A virtual address stands for all that have it.
+        // Load balancers that share a virtual IP address count as one endpoint.
         let address = said_vip(&engine, &host.vars)
             .unwrap_or_else(|| said_address(&engine, &host.name, &host.vars));
         let url = server_url(&address, port);

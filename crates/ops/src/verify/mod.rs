@@ -95,7 +95,7 @@ pub async fn verify(
         }
         (Err(failure), Ok(())) => Err(failure),
         (Err(unknown), Err(failure)) => {
-            Err(failure.hint(format!("whether writes were lost is not known: {}", unknown.message)))
+            Err(failure.hint(format!("cannot determine whether writes were lost: {}", unknown.message)))
         }
     }
 }
@@ -103,7 +103,7 @@ pub async fn verify(
 /// Validates the options, and returns a context with the variables that the playbooks read.
 fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context, Failure> {
     if context.options.limit.is_some() || !context.options.tags.is_empty() {
-        let message = "--limit and --tags make no sense here: a drill is about the whole cluster";
+        let message = "--limit and --tags are not supported: a drill covers the whole cluster";
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     let inventory = context.inventory()?;
@@ -144,12 +144,12 @@ impl Drill<'_> {
 
     async fn start_stopped_services(&self) {
         let context = self.context.step(None);
-        context.warning("what was stopped is started again");
+        context.warning("starting the services that the drill stopped");
         let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
         if let Err(failure) = run.run_to_success(&context).await {
             let inventory = context.options.inventory.display();
             context
-                .warning(&format!("{failure}\nhint: start the rest: k3sup-rs up -i {inventory}"));
+                .warning(&format!("{failure}\nhint: start the remaining services: k3sup-rs up -i {inventory}"));
         }
     }
 }
@@ -177,9 +177,9 @@ fn confirm_unless_lab(
         return Ok(());
     }
     let what = if request.quorum_loss {
-        "Take the QUORUM away from"
+        "Break the QUORUM of"
     } else {
-        "Stop and KILL every server in turn, and stop load balancers, of"
+        "Stop and KILL every server in turn, and stop the load balancers, in"
     };
     let name = &inventory.cluster_name;
     context.confirm(&format!("{what} the cluster {name}, which is not marked as a lab?"))

@@ -76,7 +76,7 @@ pub(super) async fn judge(
     };
     let silent = |why: String| {
         let left = workload.leftovers();
-        Failure::new(ExitCode::Error, format!("a server cannot be asked what it has: {why}"))
+        Failure::new(ExitCode::Error, format!("cannot read the drill's keys from a server: {why}"))
             .hint(format!("{left} are left; the next drill removes them"))
     };
     let mut replicas = Vec::new();
@@ -102,7 +102,7 @@ pub(super) async fn judge(
     Ok(verdict)
 }
 
-/// The node of the member with this number.
+/// Returns the node name of the member with this ID.
 fn name_of(view: &ClusterView, id: &str) -> String {
     let is = |member: &&MemberView| member.id == id || member.id.trim_start_matches('0') == id;
     let member = view.members.iter().find(is);
@@ -120,7 +120,7 @@ impl Verdict {
             let hashes =
                 self.members.hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}"));
             let hashes = hashes.collect::<Vec<_>>().join(", ");
-            return Some(format!("the members do NOT hold the same: {hashes}"));
+            return Some(format!("the members do NOT hold the same data: {hashes}"));
         }
         let mut rows = self.failures.iter();
         let row = rows.find(|row| row.failure == Kind::QuorumLost && row.during > 0)?;

@@ -46,7 +46,7 @@ impl Credentials for Builtin {
         request: &RotateCaRequest,
     ) -> Result<CaRotation, Failure> {
         if request.ca_dir.is_some() {
-            let message = "--path is for `distribution: k3s`: this cluster makes its CAs itself";
+            let message = "--path requires `distribution: k3s`: the built-in node generates its own CAs";
             return Err(Failure::new(ExitCode::BadInput, message));
         }
         if context.options.check {
@@ -60,20 +60,22 @@ impl Credentials for Builtin {
         let ca = ca.display();
         context
             .observer()
-            .notice(&format!("\nAll nodes believe the old CAs and the new ones. {ca} has both."))?;
+            .notice(&format!("\nAll nodes now trust both the old and the new CAs. {ca} contains both."))?;
         if request.until == Some(Stage::Trust) {
             return Ok(CaRotation::StoppedAfterTrust);
         }
         context.confirm(&format!(
-            "Do all clients of {cluster} have the new {ca}? From here on they need it"
+            "Do all clients of {cluster} have the new {ca}? They need it from the next \
+                 stage on"
         ))?;
         run_stage(context, SIGN).await?;
-        context.observer().notice("\nAll servers show certificates of the new CAs.")?;
+        context.observer().notice("\nAll servers now present certificates signed by the new CAs.")?;
         if request.until == Some(Stage::Sign) {
             return Ok(CaRotation::StoppedAfterSign);
         }
         context.confirm(&format!(
-            "Do all clients of {cluster} have certificates of the new CA? The old ones end here"
+            "Do all clients of {cluster} have certificates signed by the new CA? The next \
+                 stage stops trusting the old ones"
         ))?;
         run_stage(context, DROP).await?;
         Ok(CaRotation::OldCasDropped)

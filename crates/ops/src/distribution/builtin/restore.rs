@@ -58,8 +58,8 @@ impl RestoreChecks for Builtin {
 
     fn left_out_note(&self, name: &str) -> String {
         format!(
-            "{name} is left out: should it come back with old data, it is told so by any restored \
-             server and fences itself"
+            "{name} is left out: if it comes back with old data, it fences itself on \
+                 contact with any restored server"
         )
     }
 }
@@ -98,7 +98,7 @@ impl RestoreState for Builtin {
         });
         let endpoint = endpoint.ok_or_else(|| {
             let message =
-                format!("{}: it does not say where its member serves clients", server.name);
+                format!("{}: its store member reports no client URL", server.name);
             Failure::new(ExitCode::HostFailed, message)
         })?;
         Ok(Read::StoreHash { data_dir: server.place.layout.data_dir.clone(), endpoint, revision })
@@ -118,7 +118,7 @@ impl RestoreState for Builtin {
         known: Option<Token>,
         is_in_inventory: bool,
     ) -> Option<Token> {
-        // The node keeps its token in the store, and the file may be older.
+        // The node stores its token in the datastore, so the token file may be stale.
         on_servers.filter(|_| is_in_inventory).or(known)
     }
 
@@ -222,7 +222,7 @@ fn reset_command(execution: &Execution<'_>, server: &RestoreServer) -> CommandSp
     let mut argv = vec![layout.binary.clone(), "server".to_owned()];
     let mut add = |flag: &str, value: &str| argv.extend([flag.to_owned(), value.to_owned()]);
     add("--config", &layout.config_file);
-    // Whoever was to join another server before is the first now.
+    // Clear the join address: this server is now the first member.
     add("--server", "");
     if execution.intent.operation != Operation::Recover {
         add("--token-file", &layout.token_file);

@@ -49,14 +49,14 @@ fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure>
     let path = match std::fs::canonicalize(to) {
         Ok(path) => path,
         Err(_) if Version::parse(to).is_some() => {
-            return Err(bad(format!("there is no place to get version {to} from"))
-                .hint("give the binary: `--to ./k3sup-rs`"));
+            return Err(bad(format!("cannot download version {to}: the built-in node has no release source"))
+                .hint("specify the binary: `--to ./k3sup-rs`"));
         }
         Err(error) => return Err(bad(format!("{to}: {error}"))),
     };
     let version = k3sup_rs_core::version::of_file(&path)
         .map_err(|error| bad(format!("{to}: {error}")))?
-        .ok_or_else(|| bad(format!("{to} is no build of k3sup-rs")))?;
+        .ok_or_else(|| bad(format!("{to} is not a k3sup-rs binary")))?;
     let path = path.to_str().ok_or_else(|| bad(format!("{to}: the path is not UTF-8")))?;
     inventory.set_extra("upgrade_to", path);
     Ok(version)

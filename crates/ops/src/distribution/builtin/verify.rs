@@ -24,22 +24,22 @@ use crate::cluster_state;
 use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 
-/// What all marker keys begin with.
+/// The prefix of all marker keys.
 const PREFIX: &str = "k3sup-verify/";
 
-/// Where the prefix ends: its last byte plus one.
+/// The end of the prefix range: the prefix with its last byte incremented.
 const PREFIX_END: &str = "k3sup-verify0";
 
-/// How long one try may take before the next member is tried.
+/// The timeout of one write attempt, after which the next member is tried.
 const TRY: Duration = Duration::from_secs(2);
 
-/// How often it is asked who leads.
+/// The interval between leader queries.
 const LEADER_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long the looks at the end may take, each.
+/// The timeout of each request in the final verification.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Keys in one answer.
+/// The maximum number of keys in one response.
 const PAGE: i64 = 5000;
 
 #[async_trait(?Send)]
@@ -131,7 +131,7 @@ impl EtcdClient {
         let client = connect(endpoints, Some(tls));
         client.map(|client| Self(Box::new(client))).map_err(|error| {
             Failure::new(ExitCode::Error, error.to_string())
-                .hint("`k3sup-rs up` leaves the client bundle on this machine")
+                .hint("`k3sup-rs up` stores the client bundle on the control node")
         })
     }
 }
@@ -183,7 +183,7 @@ impl StoreClient for EtcdClient {
     }
 }
 
-/// Notes each change of the leader, as any member tells it.
+/// Records each leader change that any member reports.
 async fn watch_leader(members: Vec<EtcdClient>, state: DrillState) {
     while !state.is_over() {
         for member in &members {

@@ -46,8 +46,8 @@ impl Credentials for K3s {
         let options = &context.options;
         let has_tags = !options.tags.is_empty() || !options.skip_tags.is_empty();
         if request.until.is_some() || options.limit.is_some() || has_tags {
-            let message = "all nodes of K3s get new CAs in one run";
-            let hint = "leave out --until, --limit and tags";
+            let message = "K3s rotates the CAs of all nodes in a single run";
+            let hint = "omit --until, --limit and tags";
             return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
         }
         let ca_dir = request.ca_dir.as_ref().map(|path| json!({ "k3s_ca_path": path }).to_string());
@@ -72,15 +72,15 @@ impl Credentials for K3s {
         inventory: &Inventory,
         new_token: Option<&Secret>,
     ) -> Result<(), Failure> {
-        let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("the new token: {why}"));
+        let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("invalid new token: {why}"));
         if let Some(text) = new_token.or(inventory.token.as_ref()) {
             let token = Token::parse(text.expose()).map_err(|error| bad(&error.to_string()))?;
             check_new(&token).map_err(bad)?;
         }
         if context.options.limit.is_some() {
             let message =
-                "the token is the whole cluster's: a node that was left out could not start again";
-            return Err(Failure::new(ExitCode::BadInput, message).hint("leave out --limit"));
+                "the token must be rotated on all nodes: a skipped node could not start again";
+            return Err(Failure::new(ExitCode::BadInput, message).hint("omit --limit"));
         }
         let run = PlaybookRun::new(token::PLAYBOOK, Purpose::Tend).with_token(Secret::default());
         let summary = run.run(&preconditions_only(context)).await?.summary;

@@ -14,13 +14,13 @@ use super::K3s;
 use crate::distribution::inspect::{Inspect, node_address};
 use crate::server::ServerSession;
 
-/// How long a K3s server may take to report its snapshots, which includes listing S3.
+/// The timeout for a K3s server to report its snapshots, which includes listing S3.
 const SNAPSHOTS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[async_trait(?Send)]
 impl Inspect for K3s {
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
-        // K3s's etcd always listens on loopback: on IPv6's in a cluster without IPv4.
+        // K3s's etcd always listens on loopback, which is `::1` in an IPv6-only cluster.
         let addresses = match server.lab_root {
             None => vec!["127.0.0.1".to_owned(), "[::1]".to_owned()],
             Some(_) => node_address(server),
@@ -46,7 +46,8 @@ impl Inspect for K3s {
     }
 }
 
-/// Returns the newest snapshots of a K3s server; `None` if it has no member or does not answer.
+/// Returns the newest snapshots of a K3s server, or `None` if it has no etcd member or does not
+/// respond.
 async fn newest_snapshots(
     inventory: &Inventory,
     reach: &Reach,

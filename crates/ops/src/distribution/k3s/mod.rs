@@ -27,14 +27,15 @@ static DESCRIPTOR: Descriptor = Descriptor {
     writes_snapshot_metadata: false,
     // Longer than the API server takes to start on a slow machine.
     service_timeout_ms: 600_000,
-    // Other users read what the agent keeps there.
+    // Other users need to read the agent's files in this directory.
     data_dir_mode: 0o755,
     store_hash_is_best_effort: true,
     has_kubernetes: true,
     joins_with_ca_hash: false,
     token_rotation_restarts: true,
     database_dir: "server/db/etcd/member",
-    // `up` restarts one server at a time and waits until it is ready, which none can become.
+    // `up` cannot do this: it restarts one server at a time and waits for readiness, which a full
+    // store prevents.
     raise_quota_hint: "raise the quota: add `etcd-arg+: [quota-backend-bytes=BYTES]` in a file in config.yaml.d \
         on every server, and restart K3s on all of them (K3s 1.21 has no such setting)",
 };

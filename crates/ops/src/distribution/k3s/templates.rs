@@ -28,13 +28,13 @@ impl Templates for K3s {
 
     fn render_note(&self, file: HostFile, host: &Host) -> Option<&'static str> {
         (file == HostFile::CloudInit && host.vars.get("k3s_version").is_none()).then_some(
-            "note: no `k3s_version` is said: the machine gets what is the newest of its channel on its first \
-             boot, which may be newer than the servers",
+            "note: `k3s_version` is not set: on first boot the machine installs the \
+                 newest release of its channel, which may be newer than the servers",
         )
     }
 }
 
-/// K3s's settings of a host, as its file gets them.
+/// Returns the K3s settings of a host, as they are written to its configuration file.
 fn k3s_config(host: &Host) -> Result<Var, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name));
     let config = Engine::new()

@@ -20,7 +20,7 @@ use crate::membership::refused;
 use crate::preflight::{WarningSink, read_only_job};
 use crate::upgrade::FollowUp;
 
-/// K3s's channels beside those of its minors, which are called like `v1.36`.
+/// The K3s release channels, other than the per-minor ones such as `v1.36`.
 const CHANNELS: [&str; 3] = ["stable", "latest", "testing"];
 
 #[async_trait(?Send)]
@@ -77,7 +77,7 @@ fn names_old_images(inventory: &Inventory) -> bool {
     !value("k3s_airgap_images").is_null() || value("k3s_bin_dir").as_str().is_some_and(has_archive)
 }
 
-/// What the inventory, or the command line, says of the first server.
+/// Evaluates the variable `name` for the first server. Extra variables take precedence.
 fn said(inventory: &Inventory, name: &str) -> Result<Json, String> {
     if let Some(Var::Plain(value)) = inventory.extra.get(name) {
         return Ok(value.clone());
@@ -88,7 +88,8 @@ fn said(inventory: &Inventory, name: &str) -> Result<Json, String> {
     found.map(|found| found.value).map_err(|error| error.to_string())
 }
 
-/// K3s from a file, a version, a channel, or as the inventory says; gives its version when it is known.
+/// Selects K3s from a file, a version, a channel or the inventory, and returns its version if
+/// known.
 async fn select_release(
     inventory: &mut Inventory,
     to: Option<&str>,
@@ -128,14 +129,15 @@ async fn select_release(
     Ok(Some(to.to_owned()))
 }
 
-/// What the inventory names, or else the newest of its channel, which is then named for all nodes.
+/// Returns the version that the inventory specifies, or else the newest of its channel, which is
+/// then pinned for all nodes.
 async fn newest(inventory: &mut Inventory) -> Result<Option<String>, Failure> {
     let known = |name: &str| match name {
-        // Where a channel leads is asked for here, whoever downloads.
+        // The control node resolves the channel, regardless of who downloads.
         "k3s_download" => Ok(Json::Null),
         _ => said(inventory, name),
     };
-    // Which architecture the hosts have is known later; its file is then of the same version.
+    // The hosts' architecture is not known yet; the binary for it has the same version.
     match k3s_named(known, std::env::consts::ARCH) {
         Ok(Named::File(version)) => return Ok(version),
         Ok(Named::Release(version)) => return Ok(Some(version)),

@@ -1,4 +1,5 @@
-//! What must hold on each K3s server before any of them is stopped. Everything is taken from the installed settings.
+//! Checks that run on each K3s server before any server is stopped. They use only the installed
+//! settings.
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::Installed;
@@ -47,7 +48,7 @@ pub(super) async fn servers(
 pub(super) fn first_server(server: &RestoreServer, needs_service: bool) -> Result<(), Failure> {
     if !server.runs_etcd() {
         return Err(refused(format!("{} runs no etcd member, so it cannot be reset", server.name))
-            .hint("name another server with --to"));
+            .hint("choose another server with --to"));
     }
     if needs_service && server.installed().is_none() {
         return Err(refused(format!(
@@ -62,13 +63,13 @@ pub(super) fn first_server(server: &RestoreServer, needs_service: bool) -> Resul
 /// Returns the warning for a server that is left out.
 pub(super) fn left_out(server: &str) -> String {
     format!(
-        "{server} is left out and not fenced, and K3s does not notice by itself that its data is of the \
-         past: should it come back, keep K3s from starting there and run `k3sup-rs up`; two of three \
-         servers with old data would be the old cluster"
+        "{server} is left out and not fenced, and K3s cannot detect that its data is \
+             stale: if it comes back, prevent K3s from starting there and run `k3sup-rs up`; \
+             two of three servers with old data would form the old cluster again"
     )
 }
 
-/// A restore needs embedded etcd, and systemd for the fence.
+/// Checks that the cluster uses embedded etcd, and systemd, which the fence requires.
 fn supported(
     job: &RestoreJob<'_>,
     servers: &RestoreServers<'_>,
@@ -77,8 +78,8 @@ fn supported(
     if let Some(server) =
         servers.reached.iter().find(|server| server.facts.service_manager == "openrc")
     {
-        let message = format!("{}: OpenRC cannot keep K3s from being started", server.name);
-        return Err(refused(message).hint("use K3s's own `k3s server --cluster-reset` there"));
+        let message = format!("{}: cannot fence K3s under OpenRC, which cannot prevent a service from starting", server.name);
+        return Err(refused(message).hint("run `k3s server --cluster-reset` on that server instead"));
     }
     let endpoint = |installed: &Installed| {
         installed
@@ -90,14 +91,14 @@ fn supported(
         || hosts.any(|host| said(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
     {
         return Err(refused(
-            "the cluster's data is in an external datastore: restore that one".to_owned(),
+            "the cluster uses an external datastore: restore it with that datastore's tools".to_owned(),
         ));
     }
     let is_other =
         |host: &&Seen| host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd);
     match seen.iter().find(is_other) {
-        Some(host) => Err(refused(format!("{}: its data is not in etcd", host.name))
-            .hint("`k3sup-rs up` brings a single server's SQLite to etcd")),
+        Some(host) => Err(refused(format!("{}: its datastore is not etcd", host.name))
+            .hint("`k3sup-rs up` migrates a single server from SQLite to etcd")),
         None => Ok(()),
     }
 }
@@ -145,7 +146,7 @@ async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failur
     if !installed.is_own && server.k3s_version().await.is_none() {
         problems.push(format!("`{} --version` fails; reinstall the binary", installed.binary));
     }
-    // K3s waits for a missing token file for ever (`pkg/util/file.go`, `ReadFile`).
+    // K3s waits forever for a missing token file (`pkg/util/file.go`, `ReadFile`).
     for setting in ["token-file", "agent-token-file"] {
         if let Some(path) = installed.setting(setting).filter(|_| !installed.is_own)
             && !server.exists(path.to_owned()).await?
@@ -165,7 +166,8 @@ async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failur
         // The parser's message may quote a line with a token, so only the file is named.
         if yaml::parse(&path, &String::from_utf8_lossy(&text)).is_err() {
             problems.push(format!(
-                "{path} is not valid YAML, or has a key twice; correct it so that K3s can start"
+                "{path} is not valid YAML, or has a duplicate key; correct it so that K3s \
+                     can start"
             ));
         }
     }
@@ -190,7 +192,8 @@ async fn directory_problems(server: &mut RestoreServer) -> Result<Vec<String>, F
             && inner.inode.device != outer.inode.device
         {
             problems.push(format!(
-                "{path} is a file system of its own, so it cannot be moved aside; mount the disk at {} instead",
+                "{path} is a separate file system, so it cannot be moved aside; mount the \
+                     disk at {} instead",
                 server.data(parent)
             ));
         }

@@ -43,7 +43,7 @@ impl RestoreServer {
         self.exists(self.data(&backup_directory(stamp))).await
     }
 
-    /// Returns the second name that the binary has until the restore `stamp` ends.
+    /// Returns the path of the hard link that preserves the binary until the restore `stamp` ends.
     pub(super) fn binary_backup(&self, stamp: &str) -> String {
         format!("{}.old-{stamp}", self.place.layout.binary)
     }
@@ -118,7 +118,8 @@ impl RestoreServer {
         self.change(changes).await.map(drop)
     }
 
-    /// Whether the token or the CA differs from the one before the restore `stamp`, or may differ.
+    /// Returns whether the token or the CA differs, or may differ, from the one before the restore
+    /// `stamp`.
     pub(super) async fn has_new_credentials(&mut self, stamp: &str) -> Result<bool, Failure> {
         let before =
             self.token_in(self.data(&format!("{}/token", backup_directory(stamp)))).await?;
@@ -183,7 +184,8 @@ impl RestoreServer {
         Ok(vec![write, Change::ReloadUnits])
     }
 
-    /// Whether every token that the service may start with has this password and names no other CA than the one on disk.
+    /// Returns whether every token that the service may start with has this password and pins no CA
+    /// other than the one on disk.
     async fn has_token(
         &mut self,
         installed: &Installed,

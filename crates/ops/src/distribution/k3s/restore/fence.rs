@@ -1,5 +1,5 @@
-//! The fence of a K3s server. K3s has none of its own, so it is a drop-in with an assertion, which works for any
-//! systemd unit, including one that K3s's installer wrote.
+//! Fences a K3s server. K3s has no fencing, so the fence is a systemd drop-in with an assertion,
+//! which works for any unit, including one that K3s's installer wrote.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::fence::{FENCE, Fence, Stage};
@@ -10,12 +10,12 @@ use super::shell::COMMAND_MS;
 use crate::restore::server::RestoreServer;
 
 impl RestoreServer {
-    /// The drop-in that keeps K3s from starting.
+    /// Returns the path of the drop-in that prevents K3s from starting.
     fn drop_in(&self) -> String {
         format!("{}.d/k3sup-fence.conf", self.place.layout.unit_file)
     }
 
-    /// Closes the fence: in steps of which the last one says that it is closed.
+    /// Closes the fence. The fence file is marked as closed only in the last step.
     pub(super) async fn close(&mut self, fence: &Fence) -> Result<(), Failure> {
         self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
         let drop_in = self.drop_in();
@@ -49,14 +49,14 @@ impl RestoreServer {
         self.fence(fence, FENCE).await
     }
 
-    /// Opens the fence, likewise.
+    /// Opens the fence. The fence file is marked as open only in the last step.
     pub(super) async fn open(&mut self, fence: &Fence) -> Result<(), Failure> {
         self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
         self.remove_drop_in().await?;
         self.fence(fence, FENCE).await
     }
 
-    /// Takes the drop-in away, and its directory when nobody else has something in it.
+    /// Removes the drop-in, and its directory if that is then empty.
     async fn remove_drop_in(&mut self) -> Result<(), Failure> {
         let drop_in = self.drop_in();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());

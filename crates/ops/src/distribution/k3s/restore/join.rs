@@ -21,7 +21,7 @@ impl Execution<'_> {
         if restores {
             self.forget_node_passwords(servers).await?;
         }
-        // Unless the reset was completed, the agents have never seen other data than the old.
+        // Unless the reset was completed, the agents have only ever seen the old data.
         if self.intent.operation == Operation::Rollback && self.intent.cluster.is_none() {
             return self.bring_up(servers, self.all_taking_part(), None).await;
         }
@@ -33,7 +33,8 @@ impl Execution<'_> {
         self.bring_up(servers, self.all_taking_part(), Some(variables)).await
     }
 
-    /// Whether agents have a token of their own that the inventory lacks. They must never get the servers' token.
+    /// Returns whether agents use a separate token that the inventory lacks. They must never get
+    /// the servers' token.
     fn has_unknown_agent_token(&self, server: &RestoreServer) -> bool {
         let installed = server.installed();
         let is_set = installed.is_some_and(|k3s| {

@@ -48,11 +48,11 @@ impl RestoreChecks for K3s {
         let name = &snapshot.name;
         match snapshot.format {
             SnapshotFormat::Embedded => Err(format!(
-                "snapshot {name} is of k3sup-rs's own store, and this cluster is K3s's"
+                "snapshot {name} was made by the built-in node, but this cluster runs K3s"
             )),
             SnapshotFormat::Etcd if snapshot.unhashed => Err(format!(
-                "snapshot {name} cannot be used: it has no hash at its end, and K3s refuses such a copy; \
-                 use one that `etcd-snapshot save` made"
+                "snapshot {name} cannot be used: it has no hash at its end, which K3s \
+                     requires; use a snapshot made by `etcd-snapshot save`"
             )),
             SnapshotFormat::Etcd => Ok(()),
         }
@@ -122,7 +122,7 @@ impl RestoreState for K3s {
     }
 
     fn restored_cluster_id(&self, intent: &Intent, _server: &RestoreServer) -> String {
-        // K3s has no ID that identifies it, so the ID of the restore stands in for it.
+        // K3s has no usable cluster ID, so the restore ID is used instead.
         intent.id.clone()
     }
 
@@ -248,7 +248,7 @@ impl RestoreSteps for K3s {
     }
 }
 
-/// Whether a K3s server is a node itself.
+/// Returns whether a K3s server runs a kubelet and is therefore a Kubernetes node.
 fn has_kubelet(vars: &Vars) -> bool {
     let without =
         serde_json::json!("{{ (config | default({}))['disable-agent'] | default(false) }}");

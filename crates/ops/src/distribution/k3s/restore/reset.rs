@@ -18,13 +18,13 @@ use crate::restore::execution::{Execution, RESET_MS};
 use crate::restore::server::{RestoreServer, put};
 use crate::restore::servers::RestoreServers;
 
-/// What all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
+/// The message that all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
 const DONE: &str = "restart without --cluster-reset flag now";
 
-/// How much of a reset's log is read, in bytes.
+/// The number of bytes read from the end of a reset's log.
 const LOG_BYTES: &str = "60000";
 
-/// How many lines of the log are shown when the reset failed.
+/// The number of log lines shown when the reset fails.
 const LOG_LINES: usize = 8;
 
 /// Copies `$1` to `$2` atomically.
@@ -86,8 +86,9 @@ impl Execution<'_> {
         })
     }
 
-    /// Makes a K3s server the only member of a store with the snapshot's data or its own. All servers are fenced and
-    /// stopped. Every part can be repeated; the mark that is written last says that the reset is done.
+    /// Makes a K3s server the only member of a store with the snapshot's data or its own. All
+    /// servers are fenced and stopped. Every part is idempotent; the marker that is written last
+    /// records that the reset is done.
     pub(super) async fn reset_k3s(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -120,7 +121,7 @@ impl Execution<'_> {
         server.change(vec![mark]).await.map(drop)
     }
 
-    /// Whether the store on `server` is the one from before the restore.
+    /// Returns whether the store on `server` is the one from before the restore.
     fn has_old_store(&self, server: &RestoreServer, seen: &[Seen]) -> bool {
         let disk =
             seen.iter().find(|host| host.name == server.name).and_then(|host| host.disk.as_ref());
@@ -212,7 +213,8 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns a K3s server to its state before the restore, wherever the restore stopped. Every part can be repeated.
+    /// Returns a K3s server to its state before the restore, wherever the restore stopped. Every
+    /// part is idempotent.
     pub(super) async fn bring_back_k3s(
         &self,
         server: &mut RestoreServer,
@@ -233,7 +235,7 @@ impl Execution<'_> {
             server.change(vec![Change::Move { from, to }]).await?;
         }
         if !server.put_backup_back(stamp).await? && !had_store {
-            // It was added or replaced after the restore, and joins the old cluster now.
+            // This server was added or replaced after the restore, and now joins the old cluster.
             server.remove_credentials().await?;
         }
         Ok(())
@@ -252,7 +254,8 @@ impl RestoreServer {
         Err(Failure::new(ExitCode::HostFailed, message))
     }
 
-    /// Forgets what tells K3s that it joined already (`joined-…`, K3s before 2022) or was just reset.
+    /// Removes the marker files that tell K3s that it has already joined (`joined-…`, K3s
+    /// before 2022) or was just reset.
     pub(super) async fn forget_stamps(&mut self) -> Result<(), Failure> {
         let names = self.names("server/db").await?;
         let stamps =

@@ -5,10 +5,10 @@ use k3sup_rs_core::error::Failure;
 
 use crate::restore::server::RestoreServer;
 
-/// How long a short command on a server may take.
+/// The timeout of a short command on a server.
 pub(super) const COMMAND_MS: u64 = 60_000;
 
-/// How long a copy of a store may take.
+/// The timeout for copying a store.
 const COPY_MS: u64 = 30 * 60 * 1000;
 
 impl RestoreServer {

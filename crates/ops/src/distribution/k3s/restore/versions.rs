@@ -1,4 +1,5 @@
-//! Which K3s version may take over the snapshot's data, or the old data in a rollback.
+//! Checks that the servers' K3s version can read the snapshot's data, or the old data in a
+//! rollback.
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
@@ -13,7 +14,7 @@ use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
 
-/// The K3s that the inventory names for the server called `name`.
+/// Returns the K3s version that the inventory specifies for the server `name`.
 pub(super) fn named(job: &RestoreJob<'_>, name: &str) -> Result<Named, Failure> {
     let host = job.inventory.host(name);
     let look = |name: &str| {
@@ -32,7 +33,7 @@ pub(super) fn version_variables(version: String) -> String {
     k3sup_rs_ansible::template::with_templates_disabled(vars).to_string()
 }
 
-/// The servers' K3s must not be older than `snapshot`, the one that the snapshot is of.
+/// Checks that no server's K3s is older than `snapshot`, the version that created the snapshot.
 pub(super) async fn check_versions(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -43,7 +44,7 @@ pub(super) async fn check_versions(
         let version = match named(job, &server.name)? {
             Named::Release(version) | Named::File(Some(version)) => Some(version),
             Named::File(None) => None,
-            // A fresh one gets the snapshot's.
+            // A fresh server gets the snapshot's version.
             Named::Nothing => {
                 let has_data =
                     seen.iter().any(|host| host.name == server.name && host.disk.is_some());
@@ -53,18 +54,19 @@ pub(super) async fn check_versions(
         let Some(version) = version else { continue };
         if let Some(why) = takeover_refusal(snapshot, &version) {
             let message = format!(
-                "{} has K3s {version}, and the snapshot is of {snapshot}: {why}",
+                "{} has K3s {version}, but the snapshot was made by {snapshot}: {why}",
                 server.name
             );
             return Err(Failure::new(ExitCode::Refused, message)
-                .hint(format!("restore it with that K3s: `-e k3s_version={snapshot}`"))
+                .hint(format!("restore it with that K3s version: `-e k3s_version={snapshot}`"))
                 .hint("nothing was stopped or changed"));
         }
     }
     Ok(())
 }
 
-/// The K3s that the servers have after a rollback must not be older than the one that wrote the old data.
+/// Checks that, after a rollback, no server's K3s is older than the version that wrote the old
+/// data.
 pub(super) async fn check_way_back(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -80,19 +82,19 @@ pub(super) async fn check_way_back(
         };
         let (now, hint) = match named(job, &server.name)? {
             Named::Release(version) | Named::File(Some(version)) => {
-                (Some(version), format!("name the earlier version: `-e k3s_version={before}`"))
+                (Some(version), format!("specify the earlier version: `-e k3s_version={before}`"))
             }
             // The rollback of an unfinished restore puts the earlier binary back.
             _ if unfinished.is_some() => continue,
             _ => (
                 server.k3s_version().await,
-                format!("go there first: `k3sup-rs upgrade --to {before}`"),
+                format!("switch to that version first: `k3sup-rs upgrade --to {before}`"),
             ),
         };
         let Some(now) = now else { continue };
         if let Some(why) = takeover_refusal(&before, &now) {
             let message =
-                format!("{} has K3s {now}, and the old data is of {before}: {why}", server.name);
+                format!("{} has K3s {now}, but the old data was written by {before}: {why}", server.name);
             return Err(
                 Failure::new(ExitCode::Refused, message).hint(hint + "; nothing was stopped")
             );
@@ -102,7 +104,7 @@ pub(super) async fn check_way_back(
 }
 
 impl RestoreServers<'_> {
-    /// The newest K3s that a server has.
+    /// Returns the newest K3s version on any server.
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
         let mut versions = Vec::new();
         for server in &mut self.reached {
@@ -113,7 +115,7 @@ impl RestoreServers<'_> {
 }
 
 impl RestoreServer {
-    /// The K3s that is there.
+    /// Returns the installed K3s version.
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
         let argv = vec![self.place.layout.binary.clone(), "--version".to_owned()];
         let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };

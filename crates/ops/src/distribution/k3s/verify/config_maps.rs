@@ -13,16 +13,16 @@ use crate::kube_api::{Api, TRY};
 /// The namespace of the drills' objects.
 pub(super) const NAMESPACE: &str = "k3sup-verify";
 
-/// How long the looks at the end may take, each.
+/// The timeout of each request in the final verification.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Before something is asked again.
+/// The delay before a request is retried.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long an earlier drill's namespace may take to go: K3s empties it first.
+/// The timeout for the deletion of an earlier drill's namespace, which K3s must empty first.
 const GOING: Duration = Duration::from_secs(180);
 
-/// Objects in one answer.
+/// The maximum number of objects in one response.
 const PAGE: usize = 500;
 
 /// A client of one API server or load balancer.
@@ -35,8 +35,8 @@ impl StoreClient for ConfigMaps {
         Duration::from_millis(50)
     }
 
-    /// Creates the object `key`, whose data is its name. Nobody else creates one of that name: when it is there already,
-    /// an earlier try had come through, and only its answer was lost.
+    /// Creates the object `key`, whose data is its name. The name is unique, so if the object
+    /// already exists, an earlier attempt succeeded and only its response was lost.
     async fn put(&self, key: &str) -> bool {
         let object = json!({
             "apiVersion": "v1",
@@ -51,7 +51,7 @@ impl StoreClient for ConfigMaps {
         }
     }
 
-    /// All objects of drills with their data, from what a majority of the members has.
+    /// Returns all objects that drills created and their data, using quorum reads.
     async fn all(&self) -> Result<BTreeMap<String, String>, String> {
         let mut found = BTreeMap::new();
         let mut after = String::new();
@@ -67,14 +67,14 @@ impl StoreClient for ConfigMaps {
                 found.insert(name, text("/data/key").unwrap_or_default().to_owned());
             }
             match page.pointer("/metadata/continue").and_then(Json::as_str) {
-                // It is base64 for URLs.
+                // The token is URL-safe base64, so it needs no escaping.
                 Some(token) if !token.is_empty() => after = format!("&continue={token}"),
                 _ => return Ok(found),
             }
         }
     }
 
-    /// Deletes the namespace. K3s then deletes what is in it.
+    /// Deletes the namespace. K3s then deletes its contents.
     async fn clear(&self) -> Result<(), String> {
         match self.insist(Method::DELETE, &namespace()).await? {
             (200 | 202 | 404 | 409, _) => Ok(()),
@@ -84,7 +84,8 @@ impl StoreClient for ConfigMaps {
 }
 
 impl ConfigMaps {
-    /// Makes the namespace, or takes the one that is there. `false`: that one is being deleted.
+    /// Creates the namespace, or reuses an existing one. Returns `false` if the existing one is
+    /// being deleted.
     async fn make_namespace(&self) -> Result<bool, String> {
         let object =
             json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
@@ -100,7 +101,7 @@ impl ConfigMaps {
         }
     }
 
-    /// As [`Api::ask`], again and again while the server itself fails: one that leads a moment ago may be gone.
+    /// Like [`Api::ask`], but retries on server errors, because the leader may just have failed.
     async fn insist(&self, method: Method, path: &str) -> Result<(u16, Json), String> {
         let end = Instant::now() + LOOK;
         loop {
@@ -117,8 +118,8 @@ impl ConfigMaps {
     }
 }
 
-/// Makes the namespace of the drills' objects through any of `servers`. One that a killed drill left is taken as it is;
-/// one that is being deleted is waited for.
+/// Creates the drill's namespace through any of `servers`. Reuses one that a killed drill left
+/// behind, and waits for one that is being deleted.
 pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
     let end = Instant::now() + GOING;
     loop {
@@ -134,7 +135,8 @@ pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
             return Err(reasons.join("\n"));
         }
         if Instant::now() > end {
-            return Err(format!("the namespace {NAMESPACE} of an earlier drill does not go"));
+            return Err(format!("timed out waiting for the deletion of namespace {NAMESPACE} from an earlier \
+                 drill"));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -149,6 +151,6 @@ fn objects() -> String {
 }
 
 fn refused(status: u16, said: &Json) -> String {
-    let message = said.get("message").and_then(Json::as_str).unwrap_or("no reason is given");
-    format!("the API server answers {status}: {message}")
+    let message = said.get("message").and_then(Json::as_str).unwrap_or("no reason given");
+    format!("the API server responded with status {status}: {message}")
 }

@@ -1,5 +1,5 @@
-//! What a drill of real K3s asks on the servers themselves, where the credentials of K3s's etcd are: who leads,
-//! and what the members hold.
+//! The queries that a K3s drill runs on the servers, where the etcd credentials are: the current
+//! leader, and the hashes of the members' data.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use k3sup_rs_ssh::Session;
 use crate::server;
 use crate::verify::{DrillState, MemberHashes};
 
-/// How often it is asked who leads. Each time costs the server a `kubectl` or two.
+/// The interval between leader queries. Each query runs `kubectl` once or twice on the server.
 const LEADER_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often the members are compared before they count as different: while one compacts its history, its
-/// hash is another for a moment.
+/// The number of comparisons before the members count as different. A member's hash differs briefly
+/// while it compacts its history.
 const COMPARISONS: usize = 3;
 
-/// Between two comparisons.
+/// The delay between two comparisons.
 const COMPARISON_PAUSE: Duration = Duration::from_secs(2);
 
 /// A server with a session.
@@ -39,7 +39,7 @@ pub(super) async fn connect(inventory: &Inventory, reach: &Reach) -> Result<Vec<
     for host in inventory.servers() {
         let failed = |why: String| format!("{}: {why}", host.name);
         let session = server::session(reach, host).await;
-        // Its message names the host.
+        // The failure message already names the host.
         let mut session = session.map_err(|failure: Failure| failure.message)?;
         let facts = server::facts(session.as_mut()).await.map_err(failed)?;
         let (engine, kind) = (Engine::new(), inventory.distribution);
@@ -55,7 +55,7 @@ impl Server {
         answers.into_iter().next().transpose().map_err(|error| error.to_string())
     }
 
-    /// The cluster as this server sees it, if its node answers.
+    /// Returns this server's view of the cluster, if its node responds.
     async fn view(&mut self) -> Option<Box<ClusterView>> {
         match self.read(self.place.cluster_read()).await {
             Ok(Some(Observed::Cluster(view))) => view,
@@ -63,18 +63,19 @@ impl Server {
         }
     }
 
-    /// The hash of what its member holds at a revision; 0 is the newest one.
+    /// Returns the hash of the member's data at `revision`; 0 is the latest revision.
     async fn hash(&mut self, revision: i64) -> Result<(i64, u32), String> {
         let data_dir = self.place.layout.data_dir.clone();
         match self.read(Read::K3sStoreHash { data_dir, revision }).await {
             Ok(Some(Observed::StoreHash(revision, hash))) => Ok((revision, hash)),
-            Ok(_) => Err(format!("{}: the executor answers something else", self.name)),
+            Ok(_) => Err(format!("{}: unexpected reply to the store hash request", self.name)),
             Err(why) => Err(format!("{}: {why}", self.name)),
         }
     }
 }
 
-/// Notes each change of the leader, as the server tells it that was asked last, or the next that answers.
+/// Records each leader change. Polls one server, and moves on to the next when that one stops
+/// responding.
 pub(super) async fn watch_leader(mut servers: Vec<Server>, state: DrillState) {
     let mut asked = 0;
     while !state.is_over() {
@@ -92,7 +93,7 @@ pub(super) async fn watch_leader(mut servers: Vec<Server>, state: DrillState) {
     }
 }
 
-/// What the members hold at one revision.
+/// Returns the hashes of the members' data at one revision.
 pub(super) async fn hashes(inventory: &Inventory, reach: &Reach) -> Result<MemberHashes, String> {
     let mut servers = connect(inventory, reach).await?;
     let mut held = compare(&mut servers).await?;

@@ -31,9 +31,10 @@ impl Verify for K3s {
     ) -> Result<Box<dyn Workload>, Failure> {
         if view.members.is_empty() {
             let message =
-                "the servers are no members of an etcd of their own: their data is elsewhere";
+                "the servers have no embedded etcd members: the cluster uses another \
+                     datastore";
             return Err(Failure::new(ExitCode::Refused, message)
-                .hint("the drill is about K3s's embedded etcd; nothing was stopped"));
+                .hint("the drill tests K3s's embedded etcd; nothing was stopped"));
         }
         let config = kubeconfig::fetch(inventory, reach, &inventory.cluster_name, None).await?;
         let workload = ApiWorkload::new(inventory, view, &config)?;
@@ -53,7 +54,7 @@ impl ApiWorkload {
         let http =
             kube_api::client(kubeconfig).map_err(|why| Failure::new(ExitCode::Error, why))?;
         let own = |host: &Host| {
-            // The address that the API server's certificate has for sure.
+            // Use the address that the API server's certificate is certain to contain.
             let node = view.nodes.iter().find(|node| node.name == host.name);
             let address = node.map(|node| node.internal_ip.clone());
             let address = address.filter(|address| !address.is_empty());
@@ -69,7 +70,8 @@ impl ApiWorkload {
         config_maps::prepare(&servers).await.map_err(|why| {
             let message = format!("cannot write through the Kubernetes API\n{why}");
             Failure::new(ExitCode::Unreachable, message)
-                .hint("this machine must reach the servers' API port; nothing was stopped")
+                .hint("the control node must be able to reach the servers' API port; nothing \
+                     was stopped")
         })
     }
 }
