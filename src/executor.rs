@@ -1,4 +1,4 @@
-//! The executor alone: what hosts get for playbooks, in the place of the whole program.
+//! The stand-alone executor, which hosts receive for playbook runs instead of the full program.
 
 use std::process::ExitCode;
 

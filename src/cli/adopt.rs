@@ -1,4 +1,4 @@
-//! `k3sup-rs adopt`: the inventory of a K3s cluster that somebody else made.
+//! `k3sup-rs adopt`: generates an inventory for an existing K3s cluster.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::ops::adopt::{AdoptRequest, adopt};
 use crate::ops::{Context, RunOptions};
 use crate::report;
 
-/// Which hosts, and where the inventory goes.
+/// Arguments of `adopt`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -22,33 +22,33 @@ Examples:
 Nothing is changed on the hosts. `up` with the inventory changes nothing either, until it says
 something else than the hosts do.")]
 pub struct Args {
-    /// Hosts of the cluster, `[USER@]HOST[:PORT]`: at least one
+    /// One or more hosts of the cluster, as `[USER@]HOST[:PORT]`
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<String>,
-    /// File for the inventory
+    /// Write the inventory to this file
     #[arg(long = "file", short = 'o', default_value = "inventory.yaml", value_name = "FILE")]
     file: PathBuf,
-    /// Replace the file if it is there
+    /// Overwrite the file if it exists
     #[arg(long)]
     overwrite: bool,
-    /// Name of the cluster: its token is kept by it [default: that of the file]
+    /// Cluster name, under which the token is stored [default: derived from the file name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// User to log in as
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
-    /// Port of SSH
+    /// SSH port
     #[arg(long, short, value_name = "PORT")]
     port: Option<u16>,
     /// Private key to log in with
     #[arg(long, short, value_name = "FILE")]
     identity: Option<PathBuf>,
-    /// More arguments of ssh, such as `-J jump.example.com`
+    /// Extra ssh arguments, such as `-J jump.example.com`
     #[arg(long = "ssh-args", value_name = "ARGS", allow_hyphen_values = true)]
     more_of_ssh: Option<String>,
     #[command(flatten)]
     passwords: Passwords,
-    /// Binaries for hosts on which this one does not run: `k3sup-rs-aarch64` and the like
+    /// Directory of binaries for other architectures, such as `k3sup-rs-aarch64`
     #[arg(long, value_name = "DIR", env = "K3SUP_BIN_DIR")]
     bin_dir: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `k3sup-rs agent`: the process of an agent.
+//! `k3sup-rs agent`: runs an agent node.
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::agent::{Agent, is_registered};
@@ -17,15 +17,16 @@ Examples:
 The host then reaches a live server at https://127.0.0.1:6444 (supervisor) and https://127.0.0.1:2379
 (etcd). Ready? curl http://127.0.0.1:6445/readyz";
 
-/// Run an agent: a node with local ports that always lead to a live server.
+/// Run an agent: a node with local ports that forward to a healthy server.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What servers have too
+    /// Options shared with servers
     #[command(flatten)]
     pub node: NodeArgs,
 
-    /// Local port that leads to the servers' supervisors [env: `K3S_LB_SERVER_PORT`] [default: 6444]
+    /// Local port that forwards to the servers' supervisors [env: `K3S_LB_SERVER_PORT`] [default:
+    /// 6444]
     #[arg(long, value_name = "PORT")]
     pub lb_server_port: Option<String>,
 
@@ -34,7 +35,7 @@ pub struct Args {
 }
 
 impl Args {
-    /// The configuration from command line, file and environment.
+    /// Builds the configuration from the command line, the configuration file and the environment.
     pub(crate) fn config(&self) -> Result<AgentConfig, Failure> {
         let mut given = self.node.given();
         given.push(one("lb-server-port", self.lb_server_port.as_deref()));
@@ -45,7 +46,7 @@ impl Args {
     }
 }
 
-/// Runs an agent until it is told to stop.
+/// Runs an agent until it receives a stop signal.
 pub async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
     host::spare_memory();

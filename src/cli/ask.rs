@@ -1,4 +1,4 @@
-//! Asking a person: before something is destroyed, and for passwords.
+//! Interactive prompts: confirmations of destructive actions, and passwords.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -10,40 +10,40 @@ use k3sup_rs_runner::reach::Asked;
 
 use super::output::at_rest;
 
-/// Longer ones are a mistake.
+/// The maximum password length. Longer input is assumed to be a mistake.
 const PASSWORD_BYTES_MAX: usize = 4096;
 
-/// Asks a yes-or-no question; `yes` answers it beforehand. Without a terminal nobody can answer, so
-/// it is refused.
+/// Asks a yes-or-no question, unless `yes` is set. Without a terminal, the answer is no.
 pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {
         return Err(Failure::new(ExitCode::Declined, format!("not confirmed: {question}"))
-            .hint("add --yes when no person is there to ask"));
+            .hint("pass --yes to confirm without a terminal"));
     }
     let answer = dialoguer::Confirm::new().with_prompt(question).default(false).interact();
     match answer {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure::new(ExitCode::Declined, "nothing was changed")),
-        Err(error) => Err(Failure::new(ExitCode::Error, format!("cannot ask: {error}"))),
+        Err(error) => Err(Failure::new(ExitCode::Error, format!("cannot prompt for confirmation: {error}"))),
     }
 }
 
-/// Passwords that are asked for before a run, once for all hosts.
+/// Options that prompt for passwords before a run, once for all hosts.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct Passwords {
-    /// Ask for the password to log in with
+    /// Prompt for the SSH password
     #[arg(long, short = 'k')]
     pub ask_pass: bool,
-    /// Ask for the password to become another user with; nothing typed: the one to log in with
+    /// Prompt for the privilege escalation password; leave it empty to reuse the SSH password
     #[arg(long, short = 'K')]
     pub ask_become_pass: bool,
 }
 
 impl Passwords {
-    /// Asks on the terminal. Without one, each is a line of standard input, in this order.
+    /// Prompts for the requested passwords. Without a terminal, reads one line of standard input
+    /// for each, the SSH password first.
     pub fn ask(self) -> Result<Asked, Failure> {
         let password = self.ask_pass.then(|| secret("SSH password")).transpose()?;
         let mut become_password =
@@ -64,25 +64,25 @@ fn secret(what: &str) -> Result<Secret, Failure> {
     if std::io::stdin().is_terminal() {
         let typed = dialoguer::Password::new().with_prompt(what).allow_empty_password(true);
         return typed.interact().map(Secret::new).map_err(|error| {
-            Failure::new(ExitCode::Error, format!("cannot ask for the {what}: {error}"))
+            Failure::new(ExitCode::Error, format!("cannot prompt for the {what}: {error}"))
         });
     }
     line(&mut std::io::stdin().lock()).map(Secret::new).ok_or_else(|| {
         Failure::new(ExitCode::BadInput, format!("no {what} on standard input"))
-            .hint("run it on a terminal, or give one line for each password that is asked for")
+            .hint("run the command in a terminal, or supply one line of standard input per password")
     })
 }
 
-/// A secret that a person chooses, or knows; `twice` asks again, so that a slip shows at once.
-/// Without a terminal it is a line of standard input.
+/// Prompts for a non-empty secret, with confirmation if `twice` is set. Without a terminal, reads a
+/// line of standard input.
 pub fn new_secret(what: &str, twice: bool) -> Result<Secret, Failure> {
     let given = if twice && std::io::stdin().is_terminal() {
         let again = format!("{what}, again");
         let typed = dialoguer::Password::new()
             .with_prompt(what)
-            .with_confirmation(again, "the two are not the same");
+            .with_confirmation(again, "the entries do not match");
         typed.interact().map(Secret::new).map_err(|error| {
-            Failure::new(ExitCode::Error, format!("cannot ask for the {what}: {error}"))
+            Failure::new(ExitCode::Error, format!("cannot prompt for the {what}: {error}"))
         })?
     } else {
         secret(what)?
@@ -93,7 +93,7 @@ pub fn new_secret(what: &str, twice: bool) -> Result<Secret, Failure> {
     Ok(given)
 }
 
-/// One line, byte by byte: what follows may be for somebody else.
+/// Reads one line byte by byte, leaving the remaining input for other readers.
 fn line(input: &mut impl std::io::Read) -> Option<String> {
     let mut line = Vec::new();
     let mut byte = [0];
@@ -106,12 +106,12 @@ fn line(input: &mut impl std::io::Read) -> Option<String> {
     String::from_utf8(line).ok().filter(|line| !line.is_empty())
 }
 
-/// The passphrase of a private key; nobody can be asked without a terminal.
+/// Prompts for the passphrase of a private key. Returns `None` without a terminal.
 fn passphrase(key: &Path) -> Option<Secret> {
     if !std::io::stdin().is_terminal() {
         return None;
     }
-    let question = format!("passphrase of {}", key.display());
+    let question = format!("passphrase for {}", key.display());
     let typed = dialoguer::Password::new().with_prompt(question).allow_empty_password(true);
     let typed = at_rest(|| typed.interact().ok());
     typed.filter(|typed| !typed.is_empty()).map(Secret::new)

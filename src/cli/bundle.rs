@@ -8,13 +8,14 @@ use k3sup_rs_core::error::Failure;
 pub use crate::ops::bundle::{fetch, refresh};
 use crate::ops::cluster_state;
 
-/// What to type once the cluster `name` is up.
+/// Returns the commands to suggest once the cluster `name` is up.
 pub fn how_to_reach(inventory_file: &Path, name: &str) -> Result<String, Failure> {
     let env = cluster_state::directory(name)?.join("etcdctl.env");
     let env = env.to_string_lossy();
     let inventory = inventory_file.to_string_lossy();
     let (env, inventory) = (shell_words::quote(&env), shell_words::quote(&inventory));
     Ok(format!(
-        "To look at it and to use its store:\n  k3sup-rs status -i {inventory}\n  k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"
+        "To inspect the cluster and use its store:\n  k3sup-rs status -i {inventory}\n  \
+             k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"
     ))
 }

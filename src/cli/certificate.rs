@@ -1,5 +1,5 @@
-//! `k3sup-rs certificate`: what the certificates of a cluster or of this host's node say, new ones,
-//! and new CAs.
+//! `k3sup-rs certificate`: checks and rotates the certificates and CAs of a cluster or of the local
+//! node.
 
 mod check;
 
@@ -13,18 +13,18 @@ use super::playbook::RunArgs;
 use crate::ops::certificate::{self, CaRotation, RotateCaRequest};
 use crate::ops::local_node::LocalNode;
 
-/// What to do with certificates.
+/// Subcommands of `certificate`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show all certificates of a cluster, or of this host's node: until when, from whom
+    /// Show the expiry and issuer of every certificate of a cluster or of the local node
     Check(check::Check),
-    /// Make the certificates of all nodes anew, or those of this host's node
+    /// Renew the certificates of all nodes or of the local node
     Rotate(Rotate),
-    /// Replace the cluster's CAs, while it runs
+    /// Replace the CAs of a running cluster
     RotateCa(RotateCa),
 }
 
-/// Which certificates.
+/// Arguments of `certificate rotate`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -35,15 +35,15 @@ Examples:
 No node is restarted and no connection is cut: new connections show the new certificates. What the old certificates prove holds until
 they expire; to end that, replace the CAs: k3sup-rs certificate rotate-ca")]
 pub struct Rotate {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
-    /// This host's node
+    /// Local node options
     #[command(flatten)]
     node: Here,
 }
 
-/// How to roll over.
+/// Arguments of `certificate rotate-ca`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -59,30 +59,31 @@ K3s has no stages: the old CAs sign the new ones, and all nodes are restarted, o
 
 Killed at any point: run it again. docs/operations/certificates.md")]
 pub struct RotateCa {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
     /// Stop after this stage
     #[arg(long, value_enum)]
     until: Option<Stage>,
-    /// K3s: CAs of your own, in this directory of the first server, as `k3s certificate rotate-ca` takes them
+    /// K3s only: directory on the first server with custom CAs, laid out as for
+    /// `k3s certificate rotate-ca`
     #[arg(long, value_name = "DIR", conflicts_with = "until")]
     path: Option<String>,
-    /// On a host: take this stage on its own node
+    /// Apply this stage to the local node
     #[arg(long, value_enum, hide = true)]
     stage: Option<Stage>,
-    /// This host's node
+    /// Local node options
     #[command(flatten)]
     node: Here,
 }
 
-/// This host's node in the place of an inventory's.
+/// Options that select the local node instead of an inventory.
 #[derive(Debug, clap::Args)]
 pub struct Here {
-    /// On a host: the node with this data directory
+    /// Act on the local node with this data directory
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// On a host: where its node listens [default: 127.0.0.1:6443]
+    /// Address of the local node [default: 127.0.0.1:6443]
     #[arg(long, value_name = "ADDRESS")]
     server: Option<String>,
 }
@@ -94,7 +95,7 @@ impl Here {
     }
 }
 
-/// Runs a command on certificates.
+/// Runs a `certificate` subcommand.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Check(args) => check::run(args).await,
@@ -122,23 +123,25 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     let request = RotateCaRequest { until: args.until, ca_dir: args.path };
     match certificate::rotate_ca(&args.run.context(), &request).await? {
         CaRotation::StoppedAfterTrust => {
-            output::line("Give it to all clients, then run this again without --until.")
+            output::line("Distribute it to all clients, then run this command again without --until.")
         }
         CaRotation::StoppedAfterSign => output::line(
-            "Give clients certificates of the new CA (client.crt and client.key there), then run \
-             this again without --until.",
+            "Give clients certificates signed by the new CA (client.crt and client.key in \
+                 the client bundle), then run this command again without --until.",
         ),
         CaRotation::OldCasDropped => output::line(&format!(
-            "\nThe old CAs are believed no longer. The token's first part is another now: k3sup-rs token show -i {}\n\
-             Connections that clients opened before stay open until they close them, or servers are restarted.",
+            "\nThe old CAs are no longer trusted. The CA hash in the token has changed: \
+                 k3sup-rs token show -i {}\nExisting client connections stay open until the \
+                 clients close them or the servers restart.",
             args.run.inventory.display()
         )),
         CaRotation::NodesRestarted if args.run.output == Format::Text => {
             let path = args.run.inventory.to_string_lossy();
             let path = shell_words::quote(&path);
             output::line(&format!(
-                "\nAll nodes have the new CAs. What the old ones signed holds until it expires. Next:\n  \
-                 k3sup-rs kubeconfig -i {path}\n  k3sup-rs snapshot save -i {path}    # older ones have the old CAs"
+                "\nAll nodes have the new CAs. Certificates signed by the old CAs stay \
+                     valid until they expire. Next:\n  k3sup-rs kubeconfig -i {path}\n  \
+                     k3sup-rs snapshot save -i {path}    # older snapshots contain the old CAs"
             ))
         }
         CaRotation::NodesRestarted | CaRotation::Checked => Ok(()),

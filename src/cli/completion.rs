@@ -8,15 +8,15 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{Cli, output};
 
-/// For which shell.
+/// Arguments of `completion`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  k3sup-rs completion bash > /etc/bash_completion.d/k3sup-rs")]
 pub struct Args {
-    /// The shell
+    /// Shell to generate completions for
     pub shell: Shell,
 }
 
-/// Where to.
+/// Arguments of `man`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,8 +34,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     output::write_all(&script)
 }
 
-/// Prints the manual page of the whole program, a section per command; or writes a page for each command
-/// (`k3sup-rs-snapshot-save.1`), as packages have them.
+/// Prints one manual page with a section per command, or writes one page per command
+/// (`k3sup-rs-snapshot-save.1`) for packaging.
 pub fn man(args: &ManArgs) -> Result<(), Failure> {
     if let Some(directory) = &args.directory {
         let made = std::fs::create_dir_all(directory);
@@ -55,5 +55,5 @@ pub fn man(args: &ManArgs) -> Result<(), Failure> {
 fn render(command: &clap::Command, page: &mut Vec<u8>) -> Result<(), Failure> {
     clap_mangen::Man::new(command.clone())
         .render(page)
-        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot write the page: {error}")))
+        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot render the manual page: {error}")))
 }

@@ -11,13 +11,14 @@ use super::{Cli, output};
 use crate::ops::inventory_discovery::{Discovery, discover};
 use crate::ops::inventory_source::DEFAULT_INVENTORY;
 
-/// `arguments` with the inventory that is there, as if it had been named, where one is wanted and nobody names it.
+/// Adds the discovered inventory to `arguments` if the command needs an inventory and none was
+/// specified.
 pub(super) fn with_inventory(mut arguments: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     if Path::new(DEFAULT_INVENTORY).exists() {
         return Ok(arguments);
     }
     let Some(found) = discover(Path::new("."))? else { return Ok(arguments) };
-    // What is wrong with them is said by whoever reads them next.
+    // Invalid arguments are reported when they are parsed again later.
     let Ok(matches) = Cli::command().try_get_matches_from(&arguments) else { return Ok(arguments) };
     let (mut verbs, mut verb) = (0, &matches);
     let mut plays = false;
@@ -31,19 +32,19 @@ pub(super) fn with_inventory(mut arguments: Vec<OsString>) -> Result<Vec<OsStrin
         _ if !wanted => {}
         Discovery::One(path) => {
             if !matches!(verb.try_get_one::<bool>("quiet"), Ok(Some(true))) {
-                output::error(&format!("note: the inventory is {}", path.display()));
+                output::error(&format!("note: using inventory {}", path.display()));
             }
             let mut named = OsString::from("--inventory=");
             named.push(path);
-            // Behind the program's name and the verb's.
+            // Insert after the program name and the subcommands.
             arguments.insert(verbs + 1, named);
         }
-        // A playbook may be for this machine alone.
+        // A playbook may target only the control node.
         Discovery::Several(_) if plays => {}
         Discovery::Several(paths) => {
             let names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
-            let message = format!("there are several inventories: {}", names.join(", "));
-            let hint = format!("name one: -i {}", names.first().cloned().unwrap_or_default());
+            let message = format!("found several inventories: {}", names.join(", "));
+            let hint = format!("select one: -i {}", names.first().cloned().unwrap_or_default());
             return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
         }
     }

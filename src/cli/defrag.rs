@@ -9,7 +9,7 @@ use super::target::Target;
 use crate::ops::defrag::{Defrag, DefragRequest};
 use crate::report;
 
-/// Which cluster, and how patient to be.
+/// Arguments of `defrag`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -24,27 +24,28 @@ Ends with 1 when the live data alone fills the quota, and with 6 when it would n
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// How long to retry each step while a member is unavailable
+    /// Time to keep retrying each step while a member is unavailable
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
-    /// Go on although a voting member is down
+    /// Continue even if a voting member is down
     #[arg(long)]
     force: bool,
-    /// Only show the members and what would be done; ends with 7
+    /// Only show the members and the planned steps, and exit with 7
     #[arg(long, short = 'C')]
     check: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Take the lock although another operator holds it
+    /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     break_lock: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Inspects the members, asks, and repairs the store under the cluster's lock.
+/// Inspects the members, asks for confirmation, and repairs the store while holding the cluster
+/// lock.
 pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.check = args.check;

@@ -1,4 +1,4 @@
-//! `k3sup-rs doctor`: what is wrong with a living cluster, why most likely, and what to do.
+//! `k3sup-rs doctor`: diagnoses a running cluster and suggests likely causes and fixes.
 
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -10,7 +10,7 @@ use crate::ops::preflight::doctor;
 use crate::report;
 use crate::report::style::Style;
 
-/// Which cluster, and how to show what was found.
+/// Arguments of `doctor`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -26,18 +26,18 @@ Ends with 0 when nothing is bad (there may be warnings), else with 1.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Only these hosts: a pattern such as `agents`, `server1,server2` or `all:!agent3`
+    /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
     #[arg(long, short)]
     limit: Option<String>,
-    /// Show also what is as it should be
+    /// Also show the checks that passed
     #[arg(long, short)]
     all: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Looks, and tells what is wrong.
+/// Runs the checks and prints the findings.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;

@@ -1,4 +1,4 @@
-//! `k3sup-rs etcd`, and the binary under the name `etcd`: a stand-alone member.
+//! `k3sup-rs etcd`, also run when the binary is invoked as `etcd`: a stand-alone store member.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use k3sup_rs_node::node::host;
 use k3sup_rs_store::rpc::ETCD_API_VERSION;
 use sd_notify::NotifyState;
 
-/// Run a stand-alone member of the store under etcd's own flags and variables.
+/// Run a stand-alone store member with etcd's flags and environment variables.
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, disable_version_flag = true)]
 pub struct Args {
@@ -20,7 +20,7 @@ pub struct Args {
     flags: Vec<String>,
 }
 
-/// Runs a member until it is told to stop.
+/// Runs a member until it receives a stop signal.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let is_one_of = |names: &[&str]| args.flags.iter().any(|flag| names.contains(&flag.as_str()));
     if is_one_of(&["-h", "-help", "--help"]) {
@@ -30,7 +30,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return super::output::line(version().trim_end());
     }
     if let Some(command) = args.flags.first().filter(|first| !first.starts_with('-')) {
-        let message = format!("etcd {command} is not served: this is a member and no proxy");
+        let message = format!("etcd {command} is not supported: k3sup-rs runs only as a member, not as a proxy");
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     host::harden();
@@ -49,7 +49,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let mut signals = host::StopSignals::new()?;
     let server = tokio::select! {
         started = Server::start(config) => started?,
-        // What it did so far is on disk and is taken up at the next start.
+        // Progress so far is on disk, and the next start resumes from it.
         () = signals.wait() => return Ok(()),
     };
     let outcome = tokio::select! {
@@ -67,7 +67,7 @@ async fn work(server: &Server) -> Result<(), Failure> {
     Err(server.ended().await)
 }
 
-/// As etcd prints it; scripts read the first line.
+/// Returns the version in etcd's format. Scripts parse the first line.
 fn version() -> String {
     format!(
         "etcd Version: {ETCD_API_VERSION}\nk3sup-rs Version: {}\n",
@@ -103,7 +103,7 @@ Examples:
         let note = match flag.used {
             Use::Served => "",
             Use::Idle => "has no effect. ",
-            Use::Refused => "no other value is served. ",
+            Use::Refused => "only the default is supported. ",
         };
         let _ = writeln!(text, "  --{} '{}'\n      {note}{}", flag.name, flag.default, flag.help);
     }

@@ -1,4 +1,5 @@
-//! `k3sup-rs etcd-snapshot`, on a server's host: K3s's command, asked of a running server.
+//! `k3sup-rs etcd-snapshot`: K3s's command of the same name, which sends requests to a running
+//! server from its host.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use k3sup_rs_node::node::wire::Sent;
 use super::output;
 use crate::ops::snapshot_api::SnapshotApi;
 
-/// What to do.
+/// Arguments of `etcd-snapshot`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples, on a server's host:
@@ -35,40 +36,40 @@ pub struct Args {
 enum Command {
     /// Take a snapshot now
     Save(Common),
-    /// List the snapshots of this server, and those in S3
+    /// List the snapshots on this server and in S3
     #[command(visible_aliases = ["list", "l"])]
     Ls {
         #[command(flatten)]
         common: Common,
-        /// How to show it
+        /// Output format
         #[arg(long, short, default_value = "table", value_parser = ["table", "json", "yaml"])]
         output: String,
     },
-    /// Remove snapshots, here and in S3
+    /// Delete snapshots from this server and from S3
     Delete {
-        /// Their names
+        /// Snapshot names
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
         common: Common,
     },
-    /// Remove the oldest snapshots with a name
+    /// Delete the oldest snapshots with a given name prefix
     Prune {
         #[command(flatten)]
         common: Common,
-        /// How many stay
+        /// Number of snapshots to keep
         #[arg(long, visible_alias = "etcd-snapshot-retention", default_value_t = 5)]
         snapshot_retention: usize,
     },
 }
 
-/// Which server, and how.
+/// Options shared by all `etcd-snapshot` subcommands.
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// Where the node keeps everything [env: `K3S_DATA_DIR`] [default: /var/lib/k3sup]
+    /// Data directory of the node [env: `K3S_DATA_DIR`] [default: /var/lib/k3sup]
     #[arg(long, short, value_name = "DIR", env = "K3S_DATA_DIR", hide_env = true)]
     data_dir: Option<PathBuf>,
-    /// The server
+    /// Server to connect to
     #[arg(
         long,
         short = 's',
@@ -77,42 +78,43 @@ struct Common {
         default_value = "https://127.0.0.1:6443"
     )]
     etcd_server: String,
-    /// Token, instead of the data directory's credentials; visible to every user of the host
+    /// Token to use instead of the credentials in the data directory; visible to other users of
+    /// this host
     #[arg(long, short = 't', value_name = "TOKEN")]
     etcd_token: Option<Secret>,
-    /// File with the token
+    /// File containing the token
     #[arg(long, value_name = "FILE", conflicts_with = "etcd_token")]
     etcd_token_file: Option<PathBuf>,
-    /// What the name begins with [default: on-demand; for prune, the server's]
+    /// Prefix of the snapshot name [default: on-demand; for prune, the server's configured name]
     #[arg(long, visible_alias = "etcd-snapshot-name", value_name = "NAME")]
     name: Option<String>,
-    /// Directory on the server
+    /// Snapshot directory on the server
     #[arg(long, visible_aliases = ["etcd-snapshot-dir", "snapshot-dir"], value_name = "DIR")]
     dir: Option<String>,
-    /// Put it into a zip archive
+    /// Compress the snapshot into a zip archive
     #[arg(long, visible_alias = "etcd-snapshot-compress", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     snapshot_compress: Option<bool>,
     #[command(flatten)]
     s3: S3Flags,
 }
 
-/// S3, when it is not to be as the server is configured.
+/// Options that override the server's S3 configuration.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "S3")]
 struct S3Flags {
-    /// Use S3, or not
+    /// Enable or disable S3
     #[arg(long, visible_alias = "etcd-s3", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     s3: Option<bool>,
-    /// Host and port, or URL
+    /// S3 endpoint, as a host and port or a URL
     #[arg(long, visible_alias = "etcd-s3-endpoint", value_name = "ENDPOINT")]
     s3_endpoint: Option<String>,
-    /// CA certificate of the endpoint, on the server
+    /// Path on the server to the endpoint's CA certificate
     #[arg(long, visible_alias = "etcd-s3-endpoint-ca", value_name = "FILE")]
     s3_endpoint_ca: Option<String>,
     /// Do not verify the endpoint's certificate
     #[arg(long, visible_alias = "etcd-s3-skip-ssl-verify")]
     s3_skip_ssl_verify: bool,
-    /// Plain HTTP
+    /// Use plain HTTP
     #[arg(long, visible_alias = "etcd-s3-insecure")]
     s3_insecure: bool,
     /// Access key
@@ -123,7 +125,7 @@ struct S3Flags {
         value_name = "KEY"
     )]
     s3_access_key: Option<String>,
-    /// Secret key; prefer the environment
+    /// Secret key; prefer the environment variable
     #[arg(
         long,
         visible_alias = "etcd-s3-secret-key",
@@ -132,7 +134,7 @@ struct S3Flags {
         value_name = "KEY"
     )]
     s3_secret_key: Option<Secret>,
-    /// With temporary credentials
+    /// Session token for temporary credentials
     #[arg(
         long,
         visible_alias = "etcd-s3-session-token",
@@ -144,22 +146,22 @@ struct S3Flags {
     /// Bucket
     #[arg(long, visible_alias = "etcd-s3-bucket", value_name = "NAME")]
     s3_bucket: Option<String>,
-    /// auto, dns or path
+    /// Bucket lookup type: auto, dns or path
     #[arg(long, visible_alias = "etcd-s3-bucket-lookup-type", value_name = "TYPE")]
     s3_bucket_lookup_type: Option<String>,
     /// Region
     #[arg(long, visible_alias = "etcd-s3-region", value_name = "NAME")]
     s3_region: Option<String>,
-    /// What the names of all objects begin with
+    /// Prefix for all object names
     #[arg(long, visible_alias = "etcd-s3-folder", value_name = "NAME")]
     s3_folder: Option<String>,
-    /// What one operation may take
+    /// Timeout for each S3 operation
     #[arg(long, visible_alias = "etcd-s3-timeout", value_name = "TIME", value_parser = duration)]
     s3_timeout: Option<Duration>,
 }
 
 impl S3Flags {
-    /// The settings when any were given: a bucket makes them.
+    /// Returns the S3 configuration, or `None` if no bucket was given.
     fn config(&self) -> Option<S3Config> {
         let bucket = self.s3_bucket.clone()?;
         let default = S3Config::default();
@@ -210,7 +212,7 @@ impl Common {
     }
 }
 
-/// Asks the server and prints what it did.
+/// Sends the request to the server and prints the result.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let common = match &args.command {
         Command::Save(common)
@@ -231,7 +233,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     };
     let answer = common.ask(&request).await?;
     let unread = |error: serde_json::Error| {
-        Failure::new(ExitCode::Error, format!("the server's answer cannot be read: {error}"))
+        Failure::new(ExitCode::Error, format!("cannot parse the server's response: {error}"))
     };
     if let Command::Ls { output, .. } = &args.command {
         return list(&serde_json::from_value(answer).map_err(unread)?, output);

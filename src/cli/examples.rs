@@ -1,4 +1,4 @@
-//! What people copy must work: each command line in the docs and in `--help` is one that the program takes.
+//! Tests that every command line in the docs and in `--help` parses.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use clap::{CommandFactory, Parser};
 
 use super::Cli;
 
-/// The pages of the docs, the README among them.
+/// Returns the documentation pages, including the README.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let folders = [root.join("docs"), root.join("docs/operations")];
@@ -20,21 +20,21 @@ fn pages() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The command of a line such as `$ k3sup-rs up -i lab.yaml | tail    # what it does`.
+/// Extracts the command from a line such as `$ k3sup-rs up -i lab.yaml | tail    # what it does`.
 fn command(line: &str) -> Option<Vec<String>> {
     let line = line.trim_start().trim_start_matches("$ ").trim_start_matches("sudo ");
     let typed = line.starts_with("k3sup-rs ").then_some(line)?;
-    // What follows is for the shell, or for people.
+    // Drop trailing shell syntax and comments.
     let ends = ["  ", " #", " | ", " > ", " && ", " < ", " &"];
     let end = ends.iter().filter_map(|end| typed.find(end)).min().unwrap_or(typed.len());
     let typed = typed.get(..end)?.trim_end_matches(';').trim_end();
-    // Something is left out, or the command goes on in the next line.
+    // Skip commands that are abbreviated or continue on the next line.
     (!typed.contains('…') && !typed.ends_with('\\'))
         .then(|| shell_words::split(typed).ok())
         .flatten()
 }
 
-/// Why the program does not take a command line.
+/// Returns the parse error for a command line, if any.
 fn refusal(words: &[String]) -> Option<String> {
     let error = Cli::try_parse_from(words).err()?;
     let shown = [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind());
@@ -95,7 +95,7 @@ fn links_of_the_docs_lead_somewhere() {
             let Some(anchor) = found.get(2) else { continue };
             let titles = fs::read_to_string(&target).unwrap();
             let titles = titles.lines().filter(|line| line.starts_with('#'));
-            // As the usual viewers name them.
+            // Derive anchors as common Markdown renderers do.
             let mut anchors = titles.map(|title| {
                 let title = title.trim_start_matches('#').trim().to_lowercase();
                 let kept =

@@ -1,4 +1,4 @@
-//! `k3sup-rs exec`: one command or module on many hosts at once, without a playbook.
+//! `k3sup-rs exec`: runs one command or module on many hosts in parallel, without a playbook.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use crate::ops::playbook_run::PlaybookRun;
 use crate::report::answers::{self, Answer};
 use crate::report::style::Style;
 
-/// The task whose message is the whole answer of a host.
+/// The name of the task whose message carries a host's full result.
 const ANSWER: &str = "answer";
 
-/// What to run, and where.
+/// Arguments of `exec`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -29,30 +29,30 @@ Examples:
 Hosts that give the same answer are shown together. Ends with 2 when it failed somewhere, with 4 when a host cannot be
 reached.")]
 pub struct Args {
-    /// Hosts: names, groups, globs; `:` adds, `:!` excludes, `:&` intersects
+    /// Host pattern: names, groups or globs; `:` adds, `:!` excludes, `:&` intersects
     #[arg(default_value = "all")]
     pattern: String,
-    /// The command
+    /// Command to run
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
-    /// A module instead of a command, as a playbook has it
+    /// Run this playbook module instead of a command
     #[arg(long, short, required_unless_present = "command", conflicts_with = "command")]
     module: Option<String>,
-    /// Its arguments: `name=value …`, or a mapping in JSON
+    /// Module arguments: `name=value …` or a JSON object
     #[arg(long = "args", short = 'a', value_name = "ARGS", requires = "module")]
     given: Option<String>,
-    /// As root
+    /// Run as root
     #[arg(long = "become", short)]
     becomes: bool,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
 }
 
 impl Args {
-    /// The task as a playbook has it.
+    /// Builds the playbook task.
     fn task(&self) -> Result<Map<String, Json>, Failure> {
-        // Braces of a command are its own.
+        // Braces in a command are literal, not templates.
         let own = |text: &String| json!({ "__ansible_unsafe": text });
         let (module, args) = match (&self.module, self.command.as_slice()) {
             (None, [line]) => ("shell", json!({ "cmd": own(line) })),
@@ -70,11 +70,11 @@ impl Args {
             return Ok(Json::from(args.as_str()));
         }
         serde_json::from_str(args).map_err(|error| {
-            Failure::new(ExitCode::BadInput, format!("--args is no mapping in JSON: {error}"))
+            Failure::new(ExitCode::BadInput, format!("--args is not a valid JSON object: {error}"))
         })
     }
 
-    /// A play that runs it and tells all that came of it.
+    /// Builds a playbook that runs the task and reports its full result.
     fn playbook(&self) -> Result<String, Failure> {
         let mut task = self.task()?;
         let name = self.module.clone().unwrap_or_else(|| self.command.join(" "));
@@ -100,7 +100,7 @@ impl Args {
     }
 }
 
-/// A name with a command's own braces, which a playbook would take for a template.
+/// Breaks up Jinja delimiters so that a task name is not treated as a template.
 fn no_template(text: &str) -> String {
     ["{{", "{%", "{#"].iter().fold(text.to_owned(), |text, begin| {
         let apart: Vec<String> = begin.chars().map(String::from).collect();
@@ -108,7 +108,7 @@ fn no_template(text: &str) -> String {
     })
 }
 
-/// Runs it and shows the answers.
+/// Runs the command or module and prints each host's result.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let text = args.playbook()?;
     let context = args.run.context();
@@ -137,7 +137,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What an event says of a host's answer.
+/// Extracts a host's result from an event.
 fn answer(event: &Event) -> Option<Answer> {
     let Event::Result(result) = event else { return None };
     let message = result.message.as_deref().unwrap_or_default();

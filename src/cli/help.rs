@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The headings and their commands, in the order of the help.
+/// The headings and their commands, in display order.
 const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Cluster lifecycle",

@@ -1,5 +1,4 @@
-//! `k3sup-rs host`, hidden: the executor on a host, run by the control machine at the far end of a
-//! channel.
+//! The hidden `k3sup-rs host` command: the executor that the control node starts on a host.
 
 use std::io::Read as _;
 
@@ -10,25 +9,25 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
-/// Arguments of the executor. None is for people.
+/// Arguments of the executor, for internal use only.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// SHA-256 of this binary in hex, as who starts it has just verified
+    /// SHA-256 of this binary in hex, as just verified by the caller
     #[arg(long, value_name = "HEX")]
     sha256: Option<String>,
-    /// A line printed before the first message, to tell it from what login scripts print
+    /// Line to print before the first message, to separate it from the output of login scripts
     #[arg(long, value_name = "TEXT")]
     marker: Option<String>,
 }
 
-/// Bytes that are taken off standard input at once, at most.
+/// The maximum number of bytes per read from standard input.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Chunks that are read ahead.
+/// The number of chunks to read ahead.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Standard input, read ahead by a thread of its own, so that a long file does not wait at each piece
-/// until somebody asks for the next.
+/// Returns standard input with read-ahead on a dedicated thread, so that a large transfer does not
+/// stall between chunks.
 fn input() -> impl tokio::io::AsyncRead + Unpin {
     let (sender, receiver) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
@@ -44,7 +43,7 @@ fn input() -> impl tokio::io::AsyncRead + Unpin {
                 chunk.truncate(length);
                 Bytes::from(chunk)
             });
-            // Who does not listen any more has ended.
+            // A dropped receiver means that the executor has finished.
             if sender.blocking_send(read).is_err() || ended {
                 return;
             }
@@ -53,13 +52,13 @@ fn input() -> impl tokio::io::AsyncRead + Unpin {
     StreamReader::new(ReceiverStream::new(receiver))
 }
 
-/// Answers requests on standard input until it ends.
+/// Serves requests from standard input until it is closed.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    // For the programs that tasks run, which make files as at any administrator's prompt, whatever the
-    // login's umask. What the executor itself makes has an explicit mode from birth.
+    // Give programs run by tasks the conventional umask, regardless of the login's umask. The
+    // executor creates its own files with explicit modes.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    // On a terminal, a link that is cut is a hang-up: what is under way is done to its end, as it is
-    // without a terminal, so that nothing is left in the middle.
+    // With a terminal, a dropped connection raises SIGHUP. Ignore it so that work in progress
+    // completes, as it does without a terminal.
     let _kept = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
     let mut output = tokio::io::stdout();
     let greeted = async {
@@ -71,5 +70,5 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     };
     greeted
         .await
-        .map_err(|error| Failure::new(ExitCode::Error, format!("the caller was lost: {error}")))
+        .map_err(|error| Failure::new(ExitCode::Error, format!("lost the connection to the control node: {error}")))
 }

@@ -1,4 +1,5 @@
-//! `k3sup-rs inventory`: what an inventory says, like `ansible-inventory`. Secrets are masked.
+//! `k3sup-rs inventory`: shows the contents of an inventory, like `ansible-inventory`. Secrets are
+//! masked.
 
 use std::path::Path;
 
@@ -13,14 +14,14 @@ use crate::ops::inventory_source;
 pub use crate::ops::inventory_source::failure;
 use crate::report::inventory as view;
 
-/// Which inventory, for all commands that need one.
+/// Inventory options shared by all commands that need an inventory.
 #[derive(Clone, Debug, clap::Args)]
 pub struct InventoryArgs {
-    /// Inventory: a file (YAML, INI or JSON), a directory of them, a program, hosts as `ops@web1,web2`, or `-` for
-    /// standard input; may be given more than once
+    /// Inventory: a YAML, INI or JSON file, a directory, an executable, a host list such as
+    /// `ops@web1,web2`, or `-` for standard input; may be repeated
     #[arg(long, short, value_name = "PATH", env = "K3SUP_INVENTORY", default_value = inventory_source::DEFAULT_INVENTORY)]
     pub inventory: Vec<String>,
-    /// Set variables that win over all others: name=value, a mapping in YAML or JSON, or @file
+    /// Set variables with the highest precedence: name=value, a YAML or JSON mapping, or @file
     #[arg(long, short, value_name = "VARS")]
     pub extra_vars: Vec<String>,
     /// Vault passwords
@@ -34,12 +35,13 @@ impl InventoryArgs {
         self.read(Need::Cluster)
     }
 
-    /// Reads the inventory as far as `need` goes and prints its warnings to standard error.
+    /// Reads the inventory to the extent that `need` requires and prints its warnings to standard
+    /// error.
     pub fn read(&self, need: Need) -> Result<Inventory, Failure> {
         let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, need)?;
         if inventory.built_in {
             let path = self.inventory.join(",");
-            output::error(&format!("note: {path} is not there; the built-in one is used"));
+            output::error(&format!("note: {path} does not exist; using the built-in inventory"));
         }
         for line in report(&inventory.warnings).lines() {
             output::error(&format!("warning: {line}"));
@@ -48,7 +50,7 @@ impl InventoryArgs {
     }
 }
 
-/// Reads inventories, with the variables beside a playbook if there is one.
+/// Reads inventories, including the variables in the playbook's directory if one is given.
 pub fn read(
     sources: &[String],
     extra_vars: &[String],
@@ -59,7 +61,7 @@ pub fn read(
     inventory_source::read(sources, extra_vars, vault.vault()?, playbook_dir, need)
 }
 
-/// Arguments of the command.
+/// Arguments of `inventory`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -73,14 +75,15 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List hosts with their role and how they are reached
+    /// List hosts with their roles and connection settings
     List {
         #[command(flatten)]
         inventory: InventoryArgs,
-        /// Only these hosts: names, groups, globs; `:` adds, `:!` excludes, `:&` intersects
+        /// Limit to hosts matching a pattern: names, groups or globs; `:` adds, `:!` excludes, `:&`
+        /// intersects
         #[arg(long, short, value_name = "PATTERN")]
         limit: Option<String>,
-        /// How to show it
+        /// Output format
         #[arg(long, short, value_enum, default_value_t)]
         output: Format,
     },
@@ -88,17 +91,17 @@ enum Command {
     Graph {
         #[command(flatten)]
         inventory: InventoryArgs,
-        /// How to show it
+        /// Output format
         #[arg(long, short, value_enum, default_value_t)]
         output: Format,
     },
     /// Show a host's variables and where each comes from
     Host {
-        /// The host
+        /// Host name
         name: String,
         #[command(flatten)]
         inventory: InventoryArgs,
-        /// How to show it
+        /// Output format
         #[arg(long, short, value_enum, default_value_t)]
         output: Format,
     },
@@ -140,7 +143,7 @@ fn host(inventory: &Inventory, name: &str, format: Format) -> Result<(), Failure
         let failure = Failure::new(ExitCode::BadInput, format!("there is no host `{name}`"));
         return Err(match k3sup_rs_core::yaml::did_you_mean(name, known.iter().copied()) {
             Some(near) => failure.hint(format!("did you mean `{near}`?")),
-            None => failure.hint(format!("there is: {}", known.join(", "))),
+            None => failure.hint(format!("known hosts: {}", known.join(", "))),
         });
     };
     if format == Format::Json {

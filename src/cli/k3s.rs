@@ -1,10 +1,11 @@
-//! K3s's flags that this node does not have: taken by the parser so that they are refused by name.
+//! K3s flags that the built-in node does not support. The parser accepts them so that it can reject
+//! them by name.
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use k3sup_rs_node::node::config::schema::K3S_ONLY;
 
-/// None of K3s's own flags was given.
+/// A marker that parses only if no K3s-only flag was given.
 #[derive(Debug, Default)]
 pub(crate) struct K3sOnly;
 

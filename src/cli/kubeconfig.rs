@@ -1,5 +1,5 @@
-//! `k3sup-rs kubeconfig`: a K3s cluster's administrator's credentials, fetched from a server and merged
-//! into what a person has.
+//! `k3sup-rs kubeconfig`: fetches the admin credentials of a K3s cluster and merges them into the
+//! user's kubeconfig.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::ops::kubeconfig::{self, KubeconfigRequest};
 #[doc(hidden)]
 pub use crate::ops::kubeconfig::{fetch, keep, text_of};
 
-/// Which cluster, and where to put it.
+/// Arguments of `kubeconfig`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -21,27 +21,27 @@ Examples:
 
 The file that was there is kept beside it, with the time in its name; both are readable by you alone.")]
 pub struct Args {
-    /// Which cluster
+    /// Cluster options
     #[command(flatten)]
     target: Target,
-    /// Name of the context, the cluster and the user [default: the cluster's name]
+    /// Name for the context, cluster and user entries [default: the cluster name]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
-    /// Address of the API [default: `api_endpoint` or the load balancer's, else the server's]
+    /// API server URL [default: `api_endpoint` or the load balancer, otherwise the server]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
-    /// File to merge into [default: the first of $KUBECONFIG, else ~/.kube/config]
+    /// File to merge into [default: the first file in $KUBECONFIG, otherwise ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Make it the current context
+    /// Switch to the new context
     #[arg(long)]
     switch: bool,
-    /// Print it and change no file
+    /// Print the kubeconfig instead of merging it
     #[arg(long, conflicts_with_all = ["file", "switch"])]
     print: bool,
 }
 
-/// Fetches and merges.
+/// Fetches the kubeconfig and merges or prints it.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let request = KubeconfigRequest { context_name: args.context, server: args.server };
     let config = kubeconfig::get(&args.target.context(Format::Text), &request).await?;

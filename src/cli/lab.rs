@@ -1,4 +1,4 @@
-//! `k3sup-rs lab`: the hosts of labs, to practise failures on.
+//! `k3sup-rs lab`: manages local lab hosts, for practising failure scenarios.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use k3sup_rs_lab::{LabError, hosts};
 
 use super::output::{self, Format};
 
-/// What to do with lab hosts.
+/// Subcommands of `lab`.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -20,41 +20,41 @@ Examples:
 pub enum Command {
     /// List lab hosts
     Ls {
-        /// How to show it
+        /// Output format
         #[arg(long, short, value_enum, default_value_t)]
         output: Format,
     },
-    /// Stop hosts in an orderly way, their services first
+    /// Shut down hosts gracefully, stopping their services first
     Stop(Hosts),
-    /// Start hosts and the services that are enabled on them
+    /// Start hosts and their enabled services
     Start(Hosts),
-    /// Cut the power: SIGKILL to hosts and all their services
+    /// Simulate a power failure: send SIGKILL to hosts and all their services
     Kill(Hosts),
-    /// Remove hosts with all their data
+    /// Remove hosts and all their data
     Rm {
-        /// Which
+        /// Host selection
         #[command(flatten)]
         hosts: Hosts,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
 }
 
-/// Which hosts.
+/// A selection of lab hosts.
 #[derive(Debug, clap::Args)]
 pub struct Hosts {
-    /// Names of hosts; all of the lab when none is given
+    /// Host names [default: all hosts of the lab]
     names: Vec<String>,
-    /// The lab, when there are several
+    /// Lab name; required if there are several labs
     #[arg(long, short)]
     lab: Option<String>,
 }
 
-/// Arguments of the hidden process of a lab host.
+/// Arguments of the hidden command that runs a lab host.
 #[derive(Debug, clap::Args)]
 pub struct DaemonArgs {
-    /// Its directory
+    /// Root directory of the lab host
     root: PathBuf,
 }
 
@@ -95,8 +95,8 @@ fn each(
     Ok(())
 }
 
-/// The hosts that are meant. A name that stands in several labs, or no lab named among several, is
-/// not guessed.
+/// Returns the selected hosts. Fails rather than guessing if there are several labs and none is
+/// named.
 fn choose(which: &Hosts) -> Result<Vec<LabHost>, Failure> {
     let all: Vec<LabHost> = hosts::list().into_iter().map(|view| view.host).collect();
     let mut labs: Vec<&str> = all.iter().map(|host| host.lab.as_str()).collect();
@@ -123,9 +123,9 @@ fn choose(which: &Hosts) -> Result<Vec<LabHost>, Failure> {
 fn unknown(message: &str, known: &[&str]) -> Failure {
     let failure = Failure::new(ExitCode::BadInput, message);
     if known.is_empty() {
-        return failure.hint("`k3sup-rs up -i inventories/lab.yaml` makes one");
+        return failure.hint("create one with `k3sup-rs up -i inventories/lab.yaml`");
     }
-    failure.hint(format!("there is: {}", known.join(", ")))
+    failure.hint(format!("available: {}", known.join(", ")))
 }
 
 fn list(format: Format) -> Result<(), Failure> {

@@ -1,4 +1,5 @@
-//! `play --syntax-check`, `--list-hosts`, `--list-tasks` and `--list-tags`: no host is touched.
+//! `play --syntax-check`, `--list-hosts`, `--list-tasks` and `--list-tags`, none of which contact a
+//! host.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,19 +13,19 @@ use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::playbook_run::Purpose;
 
-/// What is shown in the place of a run.
+/// Options that inspect a playbook instead of running it.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct Listing {
-    /// Read the playbook with its roles and templates, and run nothing
+    /// Check the syntax of the playbook, its roles and templates without running it
     #[arg(long)]
     syntax_check: bool,
-    /// Show the hosts of each play, and run nothing
+    /// List the hosts of each play without running it
     #[arg(long)]
     list_hosts: bool,
-    /// Show the tasks of each play, and run nothing
+    /// List the tasks of each play without running it
     #[arg(long)]
     list_tasks: bool,
-    /// Show the tags of each play, and run nothing
+    /// List the tags of each play without running it
     #[arg(long)]
     list_tags: bool,
 }
@@ -34,7 +35,7 @@ impl Listing {
         self.syntax_check || self.list_hosts || self.list_tasks || self.list_tags
     }
 
-    /// Shows the playbook at `path`, which is called `name` in its directory.
+    /// Prints the listing for the playbook at `path`, whose file name is `name`.
     pub(super) fn show(self, args: &RunArgs, path: &Path, name: &str) -> Result<(), Failure> {
         let options = Options {
             tags: args.tags.clone(),
@@ -55,7 +56,7 @@ impl Listing {
         Ok(())
     }
 
-    /// In Ansible's form, which scripts read.
+    /// Formats a play as Ansible does, because scripts parse this output.
     fn lines(self, number: u32, play: &ListedPlay) -> Vec<String> {
         let ListedPlay { name, pattern, hosts, tags, tasks } = play;
         let mut lines = vec![format!("\n  play #{number} ({pattern}): {name}\t{}", shown(tags))];

@@ -1,4 +1,5 @@
-//! The commands: one file each, arguments → one typed request. Effects live in the rooms they call.
+//! The command-line interface. Each command has one file, which turns its arguments into a typed
+//! request for the modules that do the work.
 
 pub mod adopt;
 pub mod agent;
@@ -80,7 +81,7 @@ Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused 
 #[derive(Debug, Parser)]
 #[command(name = "k3sup-rs", version = k3sup_rs_core::version::own(), about, after_help = AFTER_HELP, propagate_version = true)]
 pub struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -88,108 +89,108 @@ pub struct Cli {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show what an inventory says
+    /// Show the hosts, groups and variables of an inventory
     Inventory(inventory::Args),
-    /// Bring up a cluster, or mend what is not as it should be
+    /// Create a cluster, or bring an existing one in line with the inventory
     Up(up::Args),
-    /// Write the inventory of a K3s cluster that somebody else made
+    /// Generate an inventory for an existing K3s cluster
     Adopt(adopt::Args),
-    /// Look at hosts before anything is changed on any
+    /// Check that hosts meet the requirements before changing them
     Preflight(preflight::Args),
-    /// Say what is wrong with a cluster, why, and what to do
+    /// Diagnose a cluster and suggest fixes
     Doctor(doctor::Args),
-    /// Run a playbook of your own
+    /// Run a custom playbook
     Play(play::Args),
-    /// Run one command or module on many hosts at once
+    /// Run a command or module on many hosts in parallel
     Exec(Box<exec::Args>),
-    /// Remove the nodes of a cluster with all their data
+    /// Uninstall the nodes of a cluster and delete all their data
     Reset(reset::Args),
-    /// Take a node out of the cluster for good
+    /// Permanently remove a node from the cluster
     Remove(remove::Args),
-    /// Put a fresh node in the place of one that is dead or damaged
+    /// Replace a failed or damaged node with a fresh one
     Replace(replace::Args),
-    /// Put another version on every host, one server at a time, without an outage
+    /// Upgrade all nodes, one server at a time, without an outage
     Upgrade(upgrade::Args),
     /// Restart the nodes, one server at a time, without an outage
     Restart(restart::Args),
-    /// Start hosts anew that need it, one at a time, without an outage
+    /// Reboot the hosts that need it, one at a time, without an outage
     Reboot(reboot::Args),
-    /// Care for the operating system of the hosts
+    /// Maintain the operating system of the hosts
     #[command(subcommand)]
     Os(os::Command),
-    /// Stop and kill servers in turn while clients write: what they see, and that nothing is lost
+    /// Run a failure drill: stop and kill servers under load, and check that no write is lost
     Verify(verify::Args),
-    /// Restore a cluster from a snapshot, or bring back what was there before
+    /// Restore a cluster from a snapshot, or roll back a restore
     Restore(Box<restore::Args>),
-    /// Make a cluster again of what a lost quorum left
+    /// Recover a cluster that has permanently lost quorum
     Recover(Box<restore::RecoverArgs>),
     /// Repair a full store: compact it, defragment its members and clear its alarm
     Defrag(defrag::Args),
     /// Show members, leader, quorum, certificates and nodes of a cluster
     Status(status::Args),
-    /// Write one page about a cluster: map, versions, certificates, snapshots, runs, outages
+    /// Write an HTML report: topology, versions, certificates, snapshots, runs and outages
     Report(report::Args),
-    /// List the runs of this machine, and show what one did
+    /// List and inspect the runs started from this machine
     #[command(subcommand)]
     Runs(runs::Command),
-    /// Print a file as a host would get it, without touching the host
+    /// Render a file for a host without contacting the host
     Render(render::Args),
     /// List the nodes of a cluster, like `kubectl get nodes`
     Nodes(nodes::Args),
-    /// Fetch a K3s cluster's kubeconfig and merge it into your own
+    /// Fetch a K3s cluster's kubeconfig and merge it into yours
     Kubeconfig(kubeconfig::Args),
-    /// Show the cluster's token, where it is kept, or replace it
+    /// Show, locate or rotate the cluster token
     #[command(subcommand)]
     Token(token::Command),
-    /// Take, list, verify, fetch and remove snapshots of a cluster
+    /// Save, list, verify, fetch and delete snapshots of a cluster
     #[command(subcommand)]
     Snapshot(Box<snapshot::Command>),
-    /// Show, rotate and replace certificates and CAs
+    /// Check and rotate certificates and CAs
     #[command(subcommand)]
     Certificate(certificate::Command),
-    /// Encrypt the Secrets of a K3s cluster in its store, and change the keys
+    /// Encrypt the Secrets of a K3s cluster at rest, and rotate the keys
     #[command(subcommand)]
     SecretsEncrypt(secrets_encrypt::Command),
-    /// Run a server of the cluster
+    /// Run a server node
     Server(Box<server::Args>),
-    /// On a server's host: take, list and remove its snapshots
+    /// Save, list and delete the snapshots of the local server
     EtcdSnapshot(Box<etcd_snapshot::Args>),
-    /// Run a stand-alone member of the store under etcd's own flags
+    /// Run a stand-alone store member with etcd's flags
     Etcd(etcd::Args),
-    /// Ask a cluster as etcd's own client does
+    /// Run etcdctl-compatible commands against a cluster
     Etcdctl(Box<etcdctl::Args>),
-    /// Run an agent of the cluster
+    /// Run an agent node
     Agent(Box<agent::Args>),
-    /// Show and break the hosts of labs
+    /// List, stop, start and kill local lab hosts
     #[command(subcommand)]
     Lab(lab::Command),
-    /// The process of a lab host
+    /// Run a lab host
     #[command(hide = true)]
     LabHost(lab::DaemonArgs),
-    /// The executor on a host
+    /// Run the executor on a host
     #[command(hide = true)]
     Host(host::Args),
     /// Install K3s on one server and fetch its kubeconfig, as k3sup does
     Install(Box<k3sup::install::Args>),
     /// Join a host to a K3s cluster as an agent or a server, as k3sup does
     Join(Box<k3sup::join::Args>),
-    /// Print a script that makes a K3s cluster of a list of machines
+    /// Print a script that creates a K3s cluster from a list of machines
     Plan(k3sup::plan::Args),
     /// Wait until all nodes of a kubeconfig's cluster are ready
     Ready(k3sup::ready::Args),
-    /// Print the token that nodes join a K3s server with
+    /// Print the join token of a K3s server
     NodeToken(k3sup::node_token::Args),
     /// Fetch the kubeconfig of a K3s server, without an inventory
     GetConfig(k3sup::get_config::Args),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completion(completion::Args),
     /// Print the manual page, or write one for each command
     Man(completion::ManArgs),
-    /// Print the version and what the binary speaks
+    /// Print the version and the supported protocol versions
     Version(version::Args),
 }
 
-/// Parses the process's arguments, runs the command and gives the exit code.
+/// Parses the process's arguments, runs the command and returns the exit code.
 pub fn main() -> u8 {
     let arguments = match default_inventory::with_inventory(arguments()) {
         Ok(arguments) => arguments,
@@ -207,15 +208,15 @@ fn parse(arguments: Vec<std::ffi::OsString>) -> Result<Cli, clap::Error> {
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
-/// Runs the command line of `k3sup-rs-executor`; gives its exit code.
+/// Runs the `k3sup-rs-executor` command line and returns its exit code.
 pub fn executor() -> u8 {
-    /// k3sup-rs sends this program to hosts and runs it there. It is not for people.
+    /// The executor that k3sup-rs copies to hosts and runs there. For internal use only.
     #[derive(Parser)]
     enum Executor {
-        /// Answer on standard input and output
+        /// Serve requests on standard input and output
         Host(host::Args),
     }
-    // Not left out: it must stand in the binary.
+    // Prevents the marker from being optimized out of the binary.
     std::hint::black_box(&k3sup_rs_cluster::protocol::MARK);
     match Executor::try_parse() {
         Ok(Executor::Host(args)) => ended(block_on(host::run(args))),
@@ -223,7 +224,7 @@ pub fn executor() -> u8 {
     }
 }
 
-/// Says why a command failed; gives its exit code.
+/// Prints the failure, if any, and returns the exit code.
 fn ended(result: Result<(), Failure>) -> u8 {
     match result {
         Ok(()) => ExitCode::Ok as u8,
@@ -236,8 +237,8 @@ fn ended(result: Result<(), Failure>) -> u8 {
     }
 }
 
-/// The process's arguments. Whatever starts etcd, etcdctl or etcdutl can start a binary of that name: the
-/// name is the command then.
+/// Returns the process's arguments. If the binary was invoked as `etcd`, `etcdctl` or `etcdutl`,
+/// inserts the matching subcommand.
 fn arguments() -> Vec<std::ffi::OsString> {
     let mut arguments: Vec<_> = std::env::args_os().collect();
     let name = arguments.first().and_then(|program| Path::new(program).file_name());
@@ -249,9 +250,10 @@ fn arguments() -> Vec<std::ffi::OsString> {
     arguments
 }
 
-/// Help and version go to standard output and end well; anything else is bad input.
+/// Prints a clap error and returns the exit code: success for help and version output, bad input
+/// otherwise.
 fn usage(error: &clap::Error) -> u8 {
-    // A closed pipe while printing help is no reason to complain.
+    // Ignore a closed pipe while printing help.
     let _ = error.print();
     if error.use_stderr() { ExitCode::BadInput as u8 } else { ExitCode::Ok as u8 }
 }
@@ -306,7 +308,7 @@ fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// Runs a command's future on a runtime of its own.
+/// Runs a command's future on a new runtime.
 fn block_on<F>(future: F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
@@ -315,7 +317,7 @@ where
         .enable_all()
         .on_thread_park(k3sup_rs_allocator::rest)
         .build()
-        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot start: {error}")))?
+        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}")))?
         .block_on(future)
 }
 

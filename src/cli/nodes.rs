@@ -1,4 +1,4 @@
-//! `k3sup-rs nodes`: the nodes of a cluster, like `kubectl get nodes`.
+//! `k3sup-rs nodes`: lists the nodes of a cluster, like `kubectl get nodes`.
 
 use k3sup_rs_core::error::Failure;
 
@@ -7,7 +7,7 @@ use super::target::Target;
 use crate::ops::{journal, server};
 use crate::report;
 
-/// Which cluster, and how to show it.
+/// Arguments of `nodes`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  k3sup-rs nodes -i inventory.yaml\n  k3sup-rs nodes -i inventory.yaml --wide"
@@ -15,15 +15,15 @@ use crate::report;
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Add addresses, operating system and kernel
+    /// Also show addresses, operating system and kernel
     #[arg(long, short)]
     wide: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Asks the first server that answers and prints the list.
+/// Queries the first server that responds and prints the node list.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let view = server::cluster_view(&args.target.context(args.output)).await?;
     match args.output {

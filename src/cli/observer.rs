@@ -1,4 +1,4 @@
-//! Shows the progress of operations on the terminal, and asks the user their questions.
+//! Shows the progress of operations on the terminal and prompts the user.
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::report::sink::{JsonSink, Look, TextSink};
 use crate::report::style::Style;
 use crate::report::text::Detail;
 
-/// The observer of the command line.
+/// The observer that reports to the terminal.
 #[derive(Default)]
 pub(super) struct Terminal {
     pub(super) format: Format,
@@ -99,8 +99,8 @@ impl Observer for Terminal {
     }
 }
 
-/// The first Ctrl-C or SIGTERM lets the step under way end and starts no other; the second one
-/// ends the process.
+/// Handles Ctrl-C and SIGTERM. The first signal lets the current step finish and starts no new one.
+/// The second exits the process.
 async fn interrupts(interrupted: Arc<AtomicBool>) {
     loop {
         k3sup_rs_node::node::host::stop_signal().await;
@@ -108,7 +108,8 @@ async fn interrupts(interrupted: Arc<AtomicBool>) {
             std::process::exit(i32::from(ExitCode::Interrupted as u8));
         }
         output::error(
-            "interrupted: the step under way ends, no other is started; once more to quit",
+            "interrupted: finishing the current step and starting no more; interrupt \
+                 again to quit now",
         );
     }
 }

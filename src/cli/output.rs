@@ -1,4 +1,4 @@
-//! The output format of commands, and the functions that they print with.
+//! The output format of commands, and their printing functions.
 
 use clap::ValueEnum;
 pub use k3sup_rs_terminal::output::{at_rest, error, json, line, moving, paints, size, write_all};
@@ -6,12 +6,12 @@ pub use k3sup_rs_terminal::table::{boxed, render, table, table_of};
 
 pub use crate::ops::units::{age, bytes};
 
-/// How a command shows its result.
+/// The output format of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Tables and lines for people.
+    /// Human-readable text and tables.
     #[default]
     Text,
-    /// JSON for programs.
+    /// Machine-readable JSON.
     Json,
 }

@@ -1,4 +1,4 @@
-//! `k3sup-rs play FILE`: a playbook of one's own, with the engine, modules and checks of `up`.
+//! `k3sup-rs play FILE`: runs a custom playbook with the same engine, modules and checks as `up`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use crate::ops::ansible_cfg::AnsibleConfig;
 use crate::ops::inventory_source::DEFAULT_INVENTORY;
 use crate::ops::playbook_run::{PlaybookRun, Purpose};
 
-/// What to run, and how.
+/// Arguments of `play`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -19,38 +19,38 @@ Examples:
 Templates and files are looked for beside the playbook and in its templates/ and files/ directories.
 Hosts need sshd and a POSIX shell: no Python. The modules and keywords: docs/playbooks.md")]
 pub struct Args {
-    /// The playbook
+    /// Playbook file
     pub playbook: PathBuf,
-    /// Who logs in where neither inventory nor playbook say
+    /// User to log in as, unless the inventory or playbook sets one
     #[arg(long, short)]
     pub user: Option<String>,
-    /// The private key to log in with where the inventory does not say
+    /// Private key to log in with, unless the inventory sets one
     #[arg(long, visible_alias = "key-file", value_name = "FILE")]
     pub private_key: Option<String>,
-    /// Run tasks as another user where the playbook does not say
+    /// Run tasks with privilege escalation, unless the playbook overrides it
     #[arg(long = "become", short = 'b')]
     pub becomes: bool,
-    /// As which user they run; root when nobody says
+    /// User to become [default: root]
     #[arg(long, value_name = "USER")]
     pub become_user: Option<String>,
-    /// Run handlers on hosts that failed, too
+    /// Run handlers even on hosts that failed
     #[arg(long)]
     pub force_handlers: bool,
-    /// How hosts are reached where neither inventory nor playbook say
+    /// Connection type, unless the inventory or playbook sets one
     #[arg(long, short, value_parser = ["ssh", "local", "docker", "podman"])]
     pub connection: Option<String>,
-    /// Pass over the tasks before the first of this name
+    /// Start at the first task with this name
     #[arg(long, value_name = "NAME")]
     pub start_at_task: Option<String>,
-    /// What is shown in the place of a run
+    /// Listing options
     #[command(flatten)]
     pub listing: super::listing::Listing,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// Runs it.
+/// Runs the playbook.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let (directory, name) = place(&args.playbook)?;
     args.run.playbook_dir.get_or_insert(directory);
@@ -78,13 +78,13 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     PlaybookRun::new(&name, Purpose::Own).run_to_success(&args.run.context()).await.map(drop)
 }
 
-/// The directory of a playbook, and its name there.
+/// Splits a playbook's path into its directory and file name.
 fn place(path: &Path) -> Result<(PathBuf, String), Failure> {
     let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("{}: {why}", path.display()));
     if !path.is_file() {
-        return Err(bad("there is no such file"));
+        return Err(bad("no such file"));
     }
-    let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| bad("is no name"))?;
+    let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| bad("invalid file name"))?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     Ok((directory.unwrap_or(Path::new(".")).to_owned(), name.to_owned()))
 }

@@ -22,37 +22,38 @@ use crate::ops::{Context, RunOptions};
 /// Arguments of every command that runs a playbook.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct RunArgs {
-    /// Inventory: a file, a directory, a program, hosts as `ops@web1,web2`, or `-` for standard input
+    /// Inventory: a file, a directory, an executable, a host list such as `ops@web1,web2`, or `-`
+    /// for standard input
     #[arg(long, short, env = "K3SUP_INVENTORY", default_value = INVENTORY)]
     pub inventory: PathBuf,
-    /// Only these hosts: a pattern such as `agents`, `server1,server2` or `all:!agent3`
+    /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
     #[arg(long, short)]
     pub limit: Option<String>,
-    /// Only tasks with these tags
+    /// Run only tasks with these tags
     #[arg(long, short, value_delimiter = ',')]
     pub tags: Vec<String>,
-    /// No tasks with these tags
+    /// Skip tasks with these tags
     #[arg(long, value_delimiter = ',')]
     pub skip_tags: Vec<String>,
-    /// Show what would be done and change nothing; ends with 7 when there is something
+    /// Show what would change without changing it; exits with 7 if there are changes
     #[arg(long, short = 'C')]
     pub check: bool,
-    /// Show how files differ
+    /// Show diffs of changed files
     #[arg(long, short = 'D')]
     pub diff: bool,
-    /// How many hosts at once
+    /// Number of hosts to work on in parallel
     #[arg(long, short, default_value_t = 20)]
     pub forks: usize,
-    /// Variables as `key=value`, a mapping or `@file`; they win over the inventory's
+    /// Set variables that override the inventory: `key=value`, a mapping or `@file`
     #[arg(long, short = 'e', value_name = "VARS")]
     pub extra_vars: Vec<String>,
-    /// Say more: reasons, stages, round trips
+    /// Show more detail: reasons, stages, round trips; may be repeated
     #[arg(long, short, action = clap::ArgAction::Count)]
     pub verbose: u8,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     pub output: Format,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// Passwords
@@ -61,25 +62,25 @@ pub struct RunArgs {
     /// Vault passwords
     #[command(flatten)]
     pub vault: VaultArgs,
-    /// Playbooks and templates here win over the built-in ones
+    /// Directory of playbooks and templates that override the built-in ones
     #[arg(long, value_name = "DIR")]
     pub playbook_dir: Option<PathBuf>,
-    /// Binaries for hosts on which this one does not run: `k3sup-rs-aarch64` and the like
+    /// Directory of binaries for other architectures, such as `k3sup-rs-aarch64`
     #[arg(long, value_name = "DIR", env = "K3SUP_BIN_DIR")]
     pub bin_dir: Option<PathBuf>,
-    /// Take the lock although another operator holds it
+    /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     pub break_lock: bool,
-    /// Hosts that are not fit.
+    /// The handling of hosts that fail the preflight checks.
     #[arg(skip)]
     pub preflight: Preflight,
-    /// Nothing is said when nothing is changed; only `up` has it on its command line.
+    /// Suppresses output when nothing changes. Only `up` exposes this as a flag.
     #[arg(skip)]
     pub quiet: bool,
-    /// Fences do not stop this run
+    /// Lets this run proceed on fenced servers.
     #[arg(skip)]
     pub past_fence: bool,
-    /// What `ansible.cfg` says; only `play` reads it.
+    /// The settings from `ansible.cfg`, which only `play` reads.
     #[arg(skip)]
     pub ansible: AnsibleConfig,
 }
@@ -139,7 +140,7 @@ pub async fn run_on(
     outcome
 }
 
-/// Says at the end of a verb what one has `now`, and which `verb` comes next.
+/// Prints the closing message `now` and suggests `verb` as the next command.
 pub(super) fn next(run: &RunArgs, now: &str, verb: &str) -> Result<(), Failure> {
     if run.check || run.output != Format::Text {
         return Ok(());

@@ -12,7 +12,7 @@ use crate::ops::preflight::{PreflightRequest, preflight};
 use crate::report;
 use crate::report::style::Style;
 
-/// Which hosts, and how to show what was found.
+/// Arguments of `preflight`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,24 +32,24 @@ settings differ, 6 when it would be refused: see docs/exit-codes.md.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Only these hosts: a pattern such as `agents`, `server1,server2` or `all:!agent3`
+    /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
     #[arg(long, short)]
     limit: Option<String>,
-    /// End well in spite of what `up --force` would go past
+    /// Succeed despite findings that `up --force` would override
     #[arg(long)]
     force: bool,
-    /// Mend what can be mended from here, then look again; asks before it restarts a machine
+    /// Fix what can be fixed automatically, then check again; asks before rebooting a host
     #[arg(long)]
     fix: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short, requires = "fix")]
     yes: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Looks and shows.
+/// Runs the checks and prints the findings.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;
@@ -78,22 +78,22 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
     let message = format!("{} would stop `up`", report::checks::count(stopping.len(), "finding"));
     let mut failure = Failure::new(exit_code(&stopping), message)
-        .hint("nothing was changed on any host; mend what is named above and look again");
+        .hint("nothing was changed on any host; fix the problems above and check again");
     if stopping.iter().all(|finding| finding.forceable) {
-        failure = failure.hint("`up --force` goes on all the same");
+        failure = failure.hint("use `up --force` to continue anyway");
     }
     Err(failure)
 }
 
-/// What programs read.
+/// The JSON output.
 #[derive(Serialize)]
 struct Report<'a> {
-    /// Nothing stops a run.
+    /// Whether no finding would stop a run.
     ok: bool,
     findings: &'a [Finding],
 }
 
-/// Prints the findings for programs.
+/// Prints the findings as JSON.
 pub(super) fn json(findings: &[Finding], force: bool) -> Result<(), Failure> {
     let ok = !findings.iter().any(|finding| finding.stops(force));
     output::json(&Report { ok, findings })

@@ -1,11 +1,11 @@
-//! `k3sup-rs reboot`: the hosts that need it, one at a time, without an outage.
+//! `k3sup-rs reboot`: reboots the hosts that need it, one at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
 
 use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{RebootRequest, reboot};
 
-/// Which hosts, and how.
+/// Arguments of `reboot`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -16,16 +16,16 @@ Examples:
 A host needs it when the system says so (`/run/reboot-required`, `needs-restarting`) or a newer kernel is installed.
 A server goes only when the others are enough without it, and the next one waits until it votes again.")]
 pub struct Args {
-    /// Also hosts that do not need it
+    /// Also reboot hosts that do not need it
     #[arg(long)]
     all: bool,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
 }
 
-/// Asks, then reboots.
+/// Asks for confirmation, then reboots the hosts.
 pub async fn run(args: Args) -> Result<(), Failure> {
     reboot(&args.run.context(), RebootRequest { all: args.all }).await?;
-    playbook::next(&args.run, "The nodes are up. To look at them:", "status")
+    playbook::next(&args.run, "The nodes are up. To check them:", "status")
 }

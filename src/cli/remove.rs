@@ -1,4 +1,4 @@
-//! `k3sup-rs remove NODE`: a node leaves the cluster for good, and everything that named it follows.
+//! `k3sup-rs remove NODE`: permanently removes a node and all references to it from the cluster.
 
 use k3sup_rs_ansible::inventory::Place;
 use k3sup_rs_core::error::Failure;
@@ -7,10 +7,10 @@ use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::membership::remove;
 
-/// The reason to take a removed node out of the inventory.
-pub(super) const REJOIN_WARNING: &str = "As long as it is there, `k3sup-rs up` brings it back.";
+/// The warning that explains why a removed node must also leave the inventory.
+pub(super) const REJOIN_WARNING: &str = "While the node is in the inventory, `k3sup-rs up` adds it back.";
 
-/// Which node leaves, and how.
+/// Arguments of `remove`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -22,21 +22,21 @@ cleared of the node and ALL ITS DATA; load balancers and `server:` of the others
 refused when it would cost quorum. At the end it says which lines to take out of the inventory: as long
 as the node is there, `up` brings it back.")]
 pub struct Args {
-    /// The node
+    /// Node to remove
     pub node: String,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// Asks, then removes.
+/// Asks for confirmation, then removes the node.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let lines = remove(&args.run.context(), &args.node).await?.inventory_lines;
     if lines.is_empty() {
         return Ok(());
     }
     let heading =
-        format!("{} is out of the cluster. Take it out of the inventory, too:", args.node);
+        format!("{} was removed from the cluster. Remove it from the inventory too:", args.node);
     print_inventory_edit(&args.run, &heading, &lines, REJOIN_WARNING)
 }
 

@@ -1,4 +1,4 @@
-//! `k3sup-rs render`: a file as a host would get it, without touching the host.
+//! `k3sup-rs render`: renders a file for a host without contacting the host.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::ops::inventory_source::DEFAULT_INVENTORY;
 use crate::ops::render::{HostFile, RenderRequest, render};
 use crate::ops::{Context, RunOptions};
 
-/// What to print, and for which host.
+/// Arguments of `render`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -24,25 +24,25 @@ Examples:
 What only the host knows is assumed: no data yet, Debian, systemd. Say otherwise with -e, for example
 -e ansible_os_family=Alpine.")]
 pub struct Args {
-    /// What to print
+    /// File to render
     what: What,
     #[command(flatten)]
     inventory: InventoryArgs,
-    /// For this host; not needed when only one comes into question
+    /// Host to render for; optional if only one host applies
     #[arg(long)]
     host: Option<String>,
-    /// Leave the token and other secrets in the output
+    /// Include the token and other secrets in the output
     #[arg(long)]
     with_token: bool,
-    /// cloud-init, k3os: this server founds the cluster instead of joining it
+    /// For cloud-init and k3os: initialize the cluster on this server instead of joining it
     #[arg(long)]
     first: bool,
-    /// Templates here win over the built-in ones
+    /// Directory of templates that override the built-in ones
     #[arg(long, value_name = "DIR")]
     playbook_dir: Option<PathBuf>,
 }
 
-/// What can be printed.
+/// The files that can be rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum What {
     /// HAProxy's configuration on a load balancer
@@ -53,17 +53,17 @@ enum What {
     Nginx,
     /// kube-vip's manifest, for K3s
     KubeVip,
-    /// The manifest of the jobs that watch K3s's snapshots
+    /// The manifest of the jobs that monitor K3s's snapshots
     SnapshotMonitor,
-    /// The node's unit for systemd
+    /// The node's systemd unit
     Systemd,
-    /// The node's init script for OpenRC
+    /// The node's OpenRC init script
     Openrc,
     /// The node's config.yaml
     Config,
-    /// User data for a machine that joins by itself on its first boot
+    /// User data for a machine that joins automatically on first boot
     CloudInit,
-    /// The same for k3OS
+    /// The equivalent user data for k3OS
     K3os,
 }
 

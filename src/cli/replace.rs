@@ -1,4 +1,4 @@
-//! `k3sup-rs replace NODE`: a fresh node in the place of one that is dead or damaged.
+//! `k3sup-rs replace NODE`: replaces a failed or damaged node with a fresh one.
 
 use k3sup_rs_core::error::Failure;
 
@@ -7,7 +7,7 @@ use super::remove::{REJOIN_WARNING, print_inventory_edit};
 use crate::ops::Preflight;
 use crate::ops::membership::{ReplaceRequest, Replacement, replace};
 
-/// Which node is replaced, and by what.
+/// Arguments of `replace`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -20,18 +20,18 @@ a learner and then votes. With another host, and the old one working, the new on
 balancers and `server:` of the others follow. It is refused when it would cost quorum. Killed in the
 middle: run it again.")]
 pub struct Args {
-    /// The node
+    /// Node to replace
     pub node: String,
-    /// A new address for it, or the name of another host of the inventory
+    /// New address of the node, or the name of another host in the inventory
     #[arg(long, value_name = "HOST")]
     pub with: Option<String>,
-    /// Do not look whether the host that joins is fit
+    /// Skip the preflight checks on the joining host
     #[arg(long)]
     pub skip_preflight: bool,
-    /// Go on although such a check refuses (a slow disk, a wrong clock, a port that is not reached)
+    /// Continue despite a failed preflight check (slow disk, clock skew, unreachable port)
     #[arg(long)]
     pub force: bool,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
@@ -45,11 +45,11 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let (heading, advice) = match outcome.replacement {
         Replacement::SameHost => return Ok(()),
         Replacement::Address(address) => (
-            format!("{node} is at {address} now. Say so in the inventory:"),
-            format!("there `ansible_host: {address}`"),
+            format!("{node} is now at {address}. Update the inventory:"),
+            format!("set `ansible_host: {address}`"),
         ),
         Replacement::Host(name) => (
-            format!("{name} has taken the place of {node}. Take that out of the inventory:"),
+            format!("{name} has replaced {node}. Remove the old node from the inventory:"),
             REJOIN_WARNING.to_owned(),
         ),
     };

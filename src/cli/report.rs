@@ -1,4 +1,4 @@
-//! `k3sup-rs report`: one page about a cluster, for a browser or an archive.
+//! `k3sup-rs report`: writes a self-contained HTML report about a cluster.
 
 use std::path::PathBuf;
 
@@ -13,10 +13,10 @@ use crate::ops::verify::DRILL_FILE;
 use crate::ops::{certificate, cluster_state, journal, server};
 use crate::report::page::{Drill, Page};
 
-/// How many runs are shown.
+/// The maximum number of runs in the report.
 const RUNS_MAX: usize = 20;
 
-/// Which cluster, and where the page goes.
+/// Arguments of `report`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -27,12 +27,12 @@ what the last failure drill (`k3sup-rs verify`) measured. It is one file and loa
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// File for the page [default: standard output]
+    /// Write the report to this file [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
-/// Asks all hosts and writes the page.
+/// Queries all hosts and writes the report.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(Format::Text);
     let inventory = context.inventory()?;
@@ -61,10 +61,10 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     };
     let Some(path) = args.output else { return output::write_all(page.html().as_bytes()) };
     std::fs::write(&path, page.html()).map_err(|error| cluster_state::io_failure(&path, &error))?;
-    output::line(&format!("{} is written", path.display()))
+    output::line(&format!("wrote {}", path.display()))
 }
 
-/// The last failure drill of a cluster, if there was one.
+/// Loads the cluster's last failure drill, if any.
 fn drill(cluster: &str) -> Result<Option<Drill>, Failure> {
     let path = cluster_state::directory(cluster)?.join(DRILL_FILE);
     let text =

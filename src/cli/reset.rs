@@ -1,11 +1,11 @@
-//! `k3sup-rs reset`: hosts become as they were before `up`.
+//! `k3sup-rs reset`: returns hosts to their state before `up`.
 
 use k3sup_rs_core::error::Failure;
 
 use super::playbook::{self, RunArgs};
 use crate::ops::reset::reset;
 
-/// What to take down, and how.
+/// Arguments of `reset`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -15,14 +15,14 @@ Examples:
 
 The cluster's token and the client bundle stay on this machine.")]
 pub struct Args {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// Asks, then removes.
+/// Asks for confirmation, then uninstalls the nodes.
 pub async fn run(args: Args) -> Result<(), Failure> {
     reset(&args.run.context()).await?;
-    let now = "The hosts are as they were before. To begin anew:";
+    let now = "The hosts have been reset. To create the cluster again:";
     playbook::next(&args.run, now, "up")
 }

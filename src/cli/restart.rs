@@ -1,11 +1,11 @@
-//! `k3sup-rs restart`: every node, one server at a time, without an outage.
+//! `k3sup-rs restart`: restarts every node, one server at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
 
 use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::restart;
 
-/// What to restart, and how.
+/// Arguments of `restart`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -17,13 +17,13 @@ Examples:
 A server is stopped only when the others are enough without it: voters, caught up, nobody joining. It
 hands leadership over first, and the next one waits until it votes again and has caught up.")]
 pub struct Args {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// Asks, then restarts.
+/// Asks for confirmation, then restarts the nodes.
 pub async fn run(args: Args) -> Result<(), Failure> {
     restart(&args.run.context()).await?;
-    playbook::next(&args.run, "The nodes are up again. To look at them:", "status")
+    playbook::next(&args.run, "The nodes are up again. To check them:", "status")
 }

@@ -9,7 +9,7 @@ use super::playbook::RunArgs;
 use super::snapshot::BundleKey;
 use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 
-/// What to restore, and how.
+/// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -26,30 +26,31 @@ Everything that can be checked is checked while the cluster still runs. Then eve
 stopped, one is restored, and the others join it with empty hands. Old data is moved aside on each
 server (server/db/etcd-old-*) and never removed.")]
 pub struct Args {
-    /// Name of a snapshot on a server or in S3, a snapshot or bundle on this machine, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    /// Snapshot to restore: the name of one on a server or in S3, a local snapshot or bundle file,
+    /// `s3://BUCKET/FOLDER/NAME`, or `latest`
     #[arg(long, short, value_name = "NAME|FILE|S3-URL|latest", required_unless_present_any = ["resume", "rollback"])]
     pub snapshot: Option<String>,
-    /// The server that is restored first [default: the one that has the snapshot, or the first one]
+    /// Server to restore first [default: the one that has the snapshot, otherwise the first server]
     #[arg(long, value_name = "SERVER")]
     pub to: Option<String>,
-    /// Go on without this server, which cannot be reached; may be repeated
+    /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER")]
     pub leave_out: Vec<String>,
-    /// Go on with a restore that did not end, and take in servers that came back with old data
+    /// Resume an interrupted restore, and rejoin servers that came back with old data
     #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to", "identity", "passphrase_file"])]
     pub resume: bool,
-    /// Bring back what was there before the last restore
+    /// Roll back to the data from before the last restore
     #[arg(long, conflicts_with_all = ["snapshot", "to", "identity", "passphrase_file"])]
     pub rollback: bool,
-    /// The key of a bundle
+    /// Bundle decryption options
     #[command(flatten)]
     pub key: BundleKey,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// How to recover.
+/// Arguments of `recover`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -60,13 +61,13 @@ Examples:
 For a cluster that lost its quorum and will not get it back. The server whose log goes furthest becomes
 the first of a new cluster; the others join it. Run it again when it did not end.")]
 pub struct RecoverArgs {
-    /// Go on without this server, which cannot be reached; may be repeated
+    /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER", value_delimiter = ',')]
     pub leave_out: Vec<String>,
-    /// Keep this server's data, not that of the one whose log goes furthest
+    /// Keep this server's data instead of that of the server with the most recent log
     #[arg(long, value_name = "SERVER")]
     pub from: Option<String>,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
@@ -134,15 +135,15 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
 fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
     match outcome {
         RestoreOutcome::NothingToResume => {
-            output::line("no restore is under way, and no server has data of a replaced cluster")
+            output::line("no restore is in progress, and no server has data from a replaced cluster")
         }
-        RestoreOutcome::AlreadyDone => output::line("nothing is left to be done"),
+        RestoreOutcome::AlreadyDone => output::line("nothing left to do"),
         RestoreOutcome::Planned => {
             Err(Failure::new(ExitCode::WouldChange, "a run would change something"))
         }
         RestoreOutcome::Done { .. } if format == Format::Json => Ok(()),
         RestoreOutcome::Done { operation: Operation::Rollback, .. } => {
-            output::line("what was there before is back")
+            output::line("rolled back to the previous data")
         }
         RestoreOutcome::Done { backup_directory: None, .. } => output::line("done"),
         RestoreOutcome::Done { backup_directory: Some(directory), .. } => output::line(&format!(

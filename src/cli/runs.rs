@@ -1,4 +1,5 @@
-//! `k3sup-rs runs`: what was done from this machine, by whom, and how it came out.
+//! `k3sup-rs runs`: shows the runs started from the control node, who started them and their
+//! results.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,17 +11,17 @@ use crate::ops::journal;
 use crate::report::style::Style;
 use crate::report::text::{Detail, lines};
 
-/// What to do with the runs.
+/// Subcommands of `runs`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List the runs, newest first
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show what a run did, in order
+    /// Show the events of a run, in order
     Show(Show),
 }
 
-/// Which runs.
+/// Arguments of `runs ls`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -31,18 +32,18 @@ Examples:
 RESULT is ok, failed (with the exit code), running, or died: a run that was killed is run again, and does what is left.
 Journals are in $XDG_STATE_HOME/k3sup-rs/runs; a run that only checks has none.")]
 pub struct Ls {
-    /// Only runs on this cluster
+    /// Show only runs on this cluster
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// At most so many
+    /// Maximum number of runs to show
     #[arg(long, short = 'n', default_value_t = 20, value_name = "COUNT")]
     limit: usize,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Which run.
+/// Arguments of `runs show`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -50,14 +51,14 @@ Examples:
   k3sup-rs runs show 1795689600-4711
   k3sup-rs runs show last --output json")]
 pub struct Show {
-    /// Its name, or how it begins; `last` is the newest
+    /// Run ID, a unique prefix of one, or `last` for the newest run
     run: String,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Runs a command on runs.
+/// Runs a `runs` subcommand.
 pub fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => ls(args),
@@ -111,7 +112,7 @@ fn result(record: &Record) -> String {
 
 fn show(args: &Show) -> Result<(), Failure> {
     let Some(story) = journal::read(&args.run)? else {
-        let message = format!("there is no run `{}`, or several begin so", args.run);
+        let message = format!("there is no run `{}`, or the prefix is ambiguous", args.run);
         return Err(Failure::new(ExitCode::BadInput, message).hint("k3sup-rs runs ls"));
     };
     match args.output {
@@ -130,7 +131,7 @@ fn text(story: &Story) -> String {
         format!("by         {}", dash(&beginning.by)),
         format!("version    {}", dash(&beginning.version)),
         format!("began      {}", time(*began_unix_ms)),
-        format!("last word  {}", time(*last_unix_ms)),
+        format!("last event {}", time(*last_unix_ms)),
         format!("result     {}", result(&story.record)),
     ];
     let style = Style { colour: output::paints(&std::io::stdout()) };
@@ -148,7 +149,7 @@ fn text(story: &Story) -> String {
     }
     if story.record.outcome == Outcome::Died {
         shown.push(format!(
-            "\nIt ended without a word. What it began is taken up by running it again: k3sup-rs {} -i {}",
+            "\nThe run ended unexpectedly. Run it again to resume: k3sup-rs {} -i {}",
             dash(&beginning.what),
             dash(&beginning.inventory)
         ));
@@ -156,13 +157,13 @@ fn text(story: &Story) -> String {
     shown.join("\n")
 }
 
-/// `2026-11-21T10:45:00Z`.
+/// Formats a timestamp like `2026-11-21T10:45:00Z`.
 fn time(unix_ms: u64) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
     time.map_or_else(|| "?".to_owned(), |at| humantime::format_rfc3339_seconds(at).to_string())
 }
 
-/// `10:45:00.123`, of the same zone.
+/// Formats a UTC time of day like `10:45:00.123`.
 fn clock(unix_ms: u64) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
     let text = time.map(|at| humantime::format_rfc3339_millis(at).to_string());

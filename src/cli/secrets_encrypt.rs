@@ -1,5 +1,5 @@
-//! `k3sup-rs secrets-encrypt`: whether a K3s cluster's Secrets are encrypted in its store, turning that on,
-//! and new keys.
+//! `k3sup-rs secrets-encrypt`: shows and enables encryption at rest for a K3s cluster's Secrets,
+//! and rotates the keys.
 
 use k3sup_rs_core::error::Failure;
 
@@ -9,28 +9,28 @@ use super::target::Target;
 use crate::ops::secrets_encrypt;
 use crate::report;
 
-/// What to do.
+/// Subcommands of `secrets-encrypt`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Say whether Secrets are encrypted, and whether all servers have the same keys
+    /// Show whether Secrets are encrypted and whether all servers have the same keys
     Status(Status),
-    /// Encrypt the Secrets of a cluster that runs without
+    /// Enable encryption on a running cluster and encrypt its Secrets
     Enable(Change),
-    /// Make a new key, and write all Secrets with it
+    /// Generate a new key and re-encrypt all Secrets with it
     RotateKeys(Change),
 }
 
-/// Which cluster, and how to show it.
+/// Arguments of `secrets-encrypt status`.
 #[derive(Debug, clap::Args)]
 pub struct Status {
     #[command(flatten)]
     target: Target,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// How to change it.
+/// Arguments of `secrets-encrypt enable` and `rotate-keys`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,12 +41,12 @@ Examples:
 Servers are restarted one after another, each when the others can do without it. Killed at any point: run it
 again. A snapshot of before has the Secrets as they were: docs/operations/secrets.md")]
 pub struct Change {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
 }
 
-/// Runs a command on the cluster's encryption.
+/// Runs a `secrets-encrypt` subcommand.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status(&args).await,

@@ -1,4 +1,4 @@
-//! `k3sup-rs server`: the process of a server.
+//! `k3sup-rs server`: runs a server node.
 
 use std::path::{Path, PathBuf};
 
@@ -26,31 +26,32 @@ With data on disk a server is the member it was: --cluster-init, --server and --
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What agents have too
+    /// Options shared with agents
     #[command(flatten)]
     pub node: NodeArgs,
 
-    /// Begin a new cluster [env: `K3S_CLUSTER_INIT`]
+    /// Initialize a new cluster [env: `K3S_CLUSTER_INIT`]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub cluster_init: Option<String>,
 
-    /// Become the only member of a new cluster with this server's data or a snapshot's, and end [env: `K3S_CLUSTER_RESET`]
+    /// Become the only member of a new cluster, using this server's data or a snapshot, then exit
+    /// [env: `K3S_CLUSTER_RESET`]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub cluster_reset: Option<String>,
 
-    /// Snapshot file that --cluster-reset takes the data from
+    /// Snapshot file for --cluster-reset to restore
     #[arg(long, value_name = "FILE")]
     pub cluster_reset_restore_path: Option<String>,
 
-    /// Token for agents only [env: `K3S_AGENT_TOKEN`]
+    /// Token that only agents can join with [env: `K3S_AGENT_TOKEN`]
     #[arg(long, value_name = "TOKEN")]
     pub agent_token: Option<Secret>,
 
-    /// File with the token for agents only [env: `K3S_AGENT_TOKEN_FILE`]
+    /// File containing the agent token [env: `K3S_AGENT_TOKEN_FILE`]
     #[arg(long, value_name = "FILE")]
     pub agent_token_file: Option<String>,
 
-    /// Further names and addresses in the server's certificate; may be repeated
+    /// Additional hostname or address for the server's certificate; may be repeated
     #[arg(long, value_name = "NAME")]
     pub tls_san: Vec<String>,
 
@@ -62,15 +63,17 @@ pub struct Args {
     #[arg(long, value_name = "PORT")]
     pub https_listen_port: Option<String>,
 
-    /// Where to write the client bundle [env: `K3S_KUBECONFIG_OUTPUT`] [default: k3sup.yaml beside the configuration]
+    /// Write the client bundle to this file [env: `K3S_KUBECONFIG_OUTPUT`] [default: k3sup.yaml
+    /// next to the configuration file]
     #[arg(long, short = 'o', value_name = "FILE")]
     pub write_kubeconfig: Option<String>,
 
-    /// Mode of the client bundle, octal [env: `K3S_KUBECONFIG_MODE`] [default: 0600]
+    /// File mode of the client bundle, in octal [env: `K3S_KUBECONFIG_MODE`] [default: 0600]
     #[arg(long, value_name = "MODE")]
     pub write_kubeconfig_mode: Option<String>,
 
-    /// heartbeat-interval, election-timeout (ms), snapshot-count or quota-backend-bytes as key=value; may be repeated
+    /// Set heartbeat-interval, election-timeout (ms), snapshot-count or quota-backend-bytes as
+    /// key=value; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub etcd_arg: Vec<String>,
 
@@ -85,15 +88,16 @@ pub struct Args {
 /// Flags that `server` and `agent` share.
 #[derive(Debug, clap::Args)]
 pub struct NodeArgs {
-    /// Configuration file [env: `K3S_CONFIG_FILE`, which wins] [default: /etc/k3sup/config.yaml]
+    /// Configuration file [env: `K3S_CONFIG_FILE`, which takes precedence] [default:
+    /// /etc/k3sup/config.yaml]
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Token for joining; visible to every user of the host, so prefer --token-file [env: `K3S_TOKEN`]
+    /// Join token; visible to other users of the host, so prefer --token-file [env: `K3S_TOKEN`]
     #[arg(long, short, value_name = "TOKEN")]
     pub token: Option<Secret>,
 
-    /// File with the token for joining [env: `K3S_TOKEN_FILE`]
+    /// File containing the join token [env: `K3S_TOKEN_FILE`]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<String>,
 
@@ -101,7 +105,7 @@ pub struct NodeArgs {
     #[arg(long, short, value_name = "URL")]
     pub server: Option<String>,
 
-    /// Where the node keeps everything [env: `K3S_DATA_DIR`] [default: /var/lib/k3sup]
+    /// Data directory of the node [env: `K3S_DATA_DIR`] [default: /var/lib/k3sup]
     #[arg(long, short, value_name = "DIR")]
     pub data_dir: Option<String>,
 
@@ -109,11 +113,11 @@ pub struct NodeArgs {
     #[arg(long, value_name = "IP")]
     pub bind_address: Option<String>,
 
-    /// The node's name [env: `K3S_NODE_NAME`] [default: the host's name]
+    /// Node name [env: `K3S_NODE_NAME`] [default: the hostname]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
 
-    /// The node's addresses, the first one for peers and clients; may be repeated
+    /// IP address of the node; may be repeated, and the first is used for peers and clients
     #[arg(long, short = 'i', value_name = "IP")]
     pub node_ip: Vec<String>,
 
@@ -125,7 +129,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "KEY=VALUE:EFFECT")]
     pub node_taint: Vec<String>,
 
-    /// Log more [env: `K3S_DEBUG`]
+    /// Enable debug logging [env: `K3S_DEBUG`]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub debug: Option<String>,
 
@@ -134,21 +138,21 @@ pub struct NodeArgs {
     pub log: Option<String>,
 }
 
-/// What the command line gave for one flag.
+/// A flag's name and its command-line values.
 pub(crate) type Given<'a> = (&'static str, Vec<&'a str>);
 
-/// One value or none.
+/// Returns the entry for a flag with at most one value.
 pub(crate) fn one<'a>(name: &'static str, value: Option<&'a str>) -> Given<'a> {
     (name, value.into_iter().collect())
 }
 
-/// Any number of values.
+/// Returns the entry for a repeatable flag.
 pub(crate) fn many<'a>(name: &'static str, values: &'a [String]) -> Given<'a> {
     (name, values.iter().map(String::as_str).collect())
 }
 
 impl NodeArgs {
-    /// As the configuration takes them.
+    /// Returns the flag values in the form that the configuration loader takes.
     pub(crate) fn given(&self) -> Vec<Given<'_>> {
         vec![
             one("token", self.token.as_ref().map(Secret::expose)),
@@ -186,7 +190,7 @@ impl Args {
         given
     }
 
-    /// The configuration from command line, file and environment.
+    /// Builds the configuration from the command line, the configuration file and the environment.
     pub(crate) fn config(&self) -> Result<ServerConfig, Failure> {
         let line = Values::from_command_line(self.given());
         let (values, file) = gather(Command::Server, line, self.node.config.as_deref())?;
@@ -194,7 +198,7 @@ impl Args {
     }
 }
 
-/// Merges the sources with this process's environment.
+/// Merges the command line, the configuration file and the process's environment.
 pub(crate) fn gather(
     command: Command,
     line: Values,
@@ -203,7 +207,7 @@ pub(crate) fn gather(
     Ok(config::gather(command, line, file, |name| std::env::var(name).ok())?)
 }
 
-/// Runs a server until it is told to stop.
+/// Runs a server until it receives a stop signal.
 pub async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
     host::spare_memory();
@@ -216,7 +220,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let mut signals = host::StopSignals::new()?;
     let server = tokio::select! {
         started = Server::start(config) => started?,
-        // What it did so far is on disk and is taken up at the next start.
+        // Progress so far is on disk, and the next start resumes from it.
         () = signals.wait() => return Ok(()),
     };
     let outcome = tokio::select! {
@@ -228,7 +232,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     outcome
 }
 
-/// Tells the service manager when the server is ready, then waits for its end.
+/// Notifies the service manager once the server is ready, then waits for the server to stop.
 async fn work(server: &Server) -> Result<(), Failure> {
     server.ready().await?;
     tracing::info!("k3sup-rs is up and running");

@@ -1,80 +1,83 @@
-//! The flags of `server` about snapshots and S3: K3s's names and environment.
+//! The snapshot and S3 flags of `server`, with K3s's names and environment variables.
 
 use k3sup_rs_core::secret::Secret;
 
 use super::server::{Given, one};
 
-/// When and where snapshots are taken.
+/// The schedule and storage of snapshots.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Snapshots")]
 pub struct SnapshotFlags {
-    /// Take no snapshots by schedule
+    /// Disable scheduled snapshots
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub etcd_disable_snapshots: Option<String>,
-    /// When: five cron fields, local time [default: `0 */12 * * *`]
+    /// Snapshot schedule: five cron fields, in local time [default: `0 */12 * * *`]
     #[arg(long, value_name = "CRON")]
     pub etcd_snapshot_schedule_cron: Option<String>,
-    /// How many of them this server keeps, 0 for all [default: 5]
+    /// Number of scheduled snapshots to keep on this server, 0 for all [default: 5]
     #[arg(long, value_name = "COUNT")]
     pub etcd_snapshot_retention: Option<String>,
-    /// Where; a directory of your own must be there [default: `DATA-DIR/server/db/snapshots`]
+    /// Snapshot directory; a custom one must already exist [default:
+    /// `DATA-DIR/server/db/snapshots`]
     #[arg(long, value_name = "DIR")]
     pub etcd_snapshot_dir: Option<String>,
-    /// What their names begin with [default: etcd-snapshot]
+    /// Prefix of snapshot names [default: etcd-snapshot]
     #[arg(long, value_name = "NAME")]
     pub etcd_snapshot_name: Option<String>,
-    /// Put them into zip archives
+    /// Compress snapshots into zip archives
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub etcd_snapshot_compress: Option<String>,
     /// Copy snapshots to S3
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub etcd_s3: Option<String>,
-    /// Host and port, or URL [default: s3.amazonaws.com]
+    /// S3 endpoint, as a host and port or a URL [default: s3.amazonaws.com]
     #[arg(long, value_name = "ENDPOINT")]
     pub etcd_s3_endpoint: Option<String>,
-    /// CA certificate of the endpoint: a file, or PEM in base64
+    /// CA certificate of the endpoint: a file, or base64-encoded PEM
     #[arg(long, value_name = "FILE")]
     pub etcd_s3_endpoint_ca: Option<String>,
     /// Do not verify the endpoint's certificate
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub etcd_s3_skip_ssl_verify: Option<String>,
-    /// Plain HTTP
+    /// Use plain HTTP
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub etcd_s3_insecure: Option<String>,
     /// Access key [env: `AWS_ACCESS_KEY_ID`]
     #[arg(long, value_name = "KEY")]
     pub etcd_s3_access_key: Option<String>,
-    /// Secret key; visible to every user of the host, so prefer the file or the environment [env: `AWS_SECRET_ACCESS_KEY`]
+    /// Secret key; visible to other users of the host, so prefer the configuration file or the
+    /// environment [env: `AWS_SECRET_ACCESS_KEY`]
     #[arg(long, value_name = "KEY")]
     pub etcd_s3_secret_key: Option<Secret>,
-    /// With temporary credentials [env: `AWS_SESSION_TOKEN`]
+    /// Session token for temporary credentials [env: `AWS_SESSION_TOKEN`]
     #[arg(long, value_name = "TOKEN")]
     pub etcd_s3_session_token: Option<Secret>,
     /// Bucket
     #[arg(long, value_name = "NAME")]
     pub etcd_s3_bucket: Option<String>,
-    /// Whether the bucket is in the host name: auto, dns or path [default: auto]
+    /// Bucket lookup type: auto, dns or path [default: auto]
     #[arg(long, value_name = "TYPE")]
     pub etcd_s3_bucket_lookup_type: Option<String>,
     /// Region [default: us-east-1]
     #[arg(long, value_name = "NAME")]
     pub etcd_s3_region: Option<String>,
-    /// What the names of all objects begin with
+    /// Prefix for all object names
     #[arg(long, value_name = "NAME")]
     pub etcd_s3_folder: Option<String>,
-    /// How many scheduled ones of each server stay there, 0 for all [default: as `--etcd-snapshot-retention`]
+    /// Number of scheduled snapshots to keep in S3 per server, 0 for all [default: same as
+    /// `--etcd-snapshot-retention`]
     #[arg(long, value_name = "COUNT")]
     pub etcd_s3_retention: Option<String>,
-    /// Proxy
+    /// Proxy for S3 requests
     #[arg(long, value_name = "URL")]
     pub etcd_s3_proxy: Option<String>,
-    /// What one operation may take, with what is tried again [default: 5m0s]
+    /// Timeout for each S3 operation, including retries [default: 5m0s]
     #[arg(long, value_name = "TIME")]
     pub etcd_s3_timeout: Option<String>,
 }
 
 impl SnapshotFlags {
-    /// As the configuration takes them.
+    /// Returns the flag values in the form that the configuration loader takes.
     pub(crate) fn given(&self) -> Vec<Given<'_>> {
         vec![
             one("etcd-disable-snapshots", self.etcd_disable_snapshots.as_deref()),

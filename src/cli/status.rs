@@ -1,4 +1,4 @@
-//! `k3sup-rs status`: members, leader, quorum, certificates and nodes of a cluster.
+//! `k3sup-rs status`: shows the members, leader, quorum, certificates and nodes of a cluster.
 
 mod watch;
 
@@ -10,7 +10,7 @@ use crate::ops::journal::now_unix_s;
 use crate::ops::status::{ensure_writable, status};
 use crate::report;
 
-/// Which cluster, and how to show it.
+/// Arguments of `status`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -21,16 +21,16 @@ Ends with 1 when the cluster has no quorum or its store has an alarm, and with 4
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
-    /// Look again and again, every 2 seconds or so many
+    /// Refresh continuously at this interval, 2 seconds by default
     #[arg(long, short, num_args = 0..=1, require_equals = true, default_missing_value = "2", value_name = "SECONDS")]
     watch: Option<u64>,
 }
 
-/// Asks the first server that answers and prints the state. A cluster that refuses writes is an
-/// error, so that a script can tell.
+/// Queries the first server that responds and prints the status. Fails if the cluster rejects
+/// writes, so that scripts can detect it.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(args.output);
     if let Some(seconds) = args.watch {

@@ -1,4 +1,4 @@
-//! Which cluster a command is about, and asking it how it is.
+//! Options that select a cluster, and helpers to query its state.
 
 use std::path::{Path, PathBuf};
 
@@ -20,20 +20,21 @@ pub use crate::ops::server::{
 };
 use crate::ops::{Context, RunOptions};
 
-/// Which cluster.
+/// Options that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// Inventory: a file, a directory, a program, hosts as `ops@web1,web2`, or `-` for standard input
+    /// Inventory: a file, a directory, an executable, a host list such as `ops@web1,web2`, or `-`
+    /// for standard input
     #[arg(long, short, env = "K3SUP_INVENTORY", default_value = "inventory.yaml")]
     pub inventory: PathBuf,
-    /// Variables as `key=value`, a mapping or `@file`; they win over the inventory's
+    /// Set variables that override the inventory: `key=value`, a mapping or `@file`
     #[arg(long, short = 'e', value_name = "VARS")]
     extra_vars: Vec<String>,
     #[command(flatten)]
     passwords: Passwords,
     #[command(flatten)]
     vault: VaultArgs,
-    /// Binaries for hosts on which this one does not run: `k3sup-rs-aarch64` and the like
+    /// Directory of binaries for other architectures, such as `k3sup-rs-aarch64`
     #[arg(long, value_name = "DIR", env = "K3SUP_BIN_DIR")]
     pub bin_dir: Option<PathBuf>,
 }
@@ -48,12 +49,12 @@ impl Target {
         Context::new(options, Terminal { format, passwords, vault, ..Terminal::default() })
     }
 
-    /// The passwords that the run needs, asked for where that was wanted.
+    /// Returns the login options, prompting for passwords if requested.
     pub fn asked(&self) -> Result<Asked, Failure> {
         self.passwords.ask()
     }
 
-    /// Reads the inventory of the cluster; all findings at once when it is wrong.
+    /// Reads the cluster's inventory, reporting all of its errors at once.
     pub fn read(&self) -> Result<Inventory, Failure> {
         let sources = [self.inventory.display().to_string()];
         super::inventory::read(&sources, &self.extra_vars, &self.vault, None, Need::Cluster)

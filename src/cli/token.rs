@@ -1,4 +1,4 @@
-//! `k3sup-rs token`: the cluster's token, where it is kept, and a new one.
+//! `k3sup-rs token`: shows, locates and rotates the cluster token.
 
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
@@ -13,19 +13,19 @@ use super::playbook::RunArgs;
 use super::target::Target;
 use crate::ops::{cluster_state, token};
 
-/// Longest token that is read, in bytes.
+/// The maximum token length to read, in bytes.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
-/// What to do with the token.
+/// Subcommands of `token`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Print the token that servers and agents join with
     Show(Show),
-    /// Give the cluster a new token; the old one is worth nothing afterwards
+    /// Replace the cluster token and invalidate the old one
     Rotate(Box<Rotate>),
 }
 
-/// How to replace it.
+/// Arguments of `token rotate`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -38,28 +38,28 @@ K3s, which it wants: one server at a time behind health gates, then the agents. 
 there first, then run this. Killed at any point: run it again.
 Keep the old token with the snapshots that were taken with it: this machine does, beside the new one.")]
 pub struct Rotate {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
-    /// File with the new token [default: a token is made]
+    /// File containing the new token [default: generate one]
     #[arg(long, value_name = "FILE")]
     new_token_file: Option<PathBuf>,
-    /// This host's node
+    /// Local node options
     #[command(flatten)]
     node: Here,
 }
 
-/// Which cluster's.
+/// Arguments of `token show`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   k3sup-rs token show -i inventory.yaml
   k3sup-rs token show -i inventory.yaml --path   where it is kept; keep a copy with your backups")]
 pub struct Show {
-    /// Which cluster
+    /// Cluster options
     #[command(flatten)]
     target: Target,
-    /// Only say where it is kept
+    /// Print only the path of the token file
     #[arg(long)]
     path: bool,
 }
@@ -93,7 +93,7 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
 
 /// Reads the new token from standard input, or generates one if nothing is piped in.
 fn piped_or_generated() -> Result<Secret, Failure> {
-    let wrong = |why: String| Failure::new(ExitCode::BadInput, format!("the new token: {why}"));
+    let wrong = |why: String| Failure::new(ExitCode::BadInput, format!("cannot get the new token: {why}"));
     let mut text = String::new();
     if !std::io::stdin().is_terminal() {
         let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);

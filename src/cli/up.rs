@@ -1,4 +1,4 @@
-//! `k3sup-rs up`: from an inventory to a running cluster, in whatever state the hosts are.
+//! `k3sup-rs up`: brings the hosts of an inventory from any state to a running cluster.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Role;
@@ -11,7 +11,7 @@ use crate::ops::Preflight;
 use crate::ops::up::{ClientCredentials, UpOutcome, up};
 use crate::report::checks;
 
-/// What to bring up, and how.
+/// Arguments of `up`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -23,22 +23,23 @@ Examples:
 Run it again whenever something is not as it should be: it looks, and does what is left. A server
 that lost its disk joins the others again; the cluster is never founded twice.")]
 pub struct Args {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
-    /// Do not look at fresh hosts for what would stop a node: ports, room, clock, network, disk
+    /// Skip the preflight checks on new hosts: ports, free space, clock, network and disk
     #[arg(long)]
     pub skip_preflight: bool,
-    /// Go on although such a check refuses (a slow disk, a wrong clock, a port that is not reached); what
-    /// could cost data or quorum is still refused
+    /// Continue despite a failed preflight check (slow disk, clock skew, unreachable port);
+    /// anything that risks data or quorum is still refused
     #[arg(long)]
     pub force: bool,
-    /// Say nothing when nothing is to be changed: with `--check` for cron, which mails what is said
+    /// Print nothing if there are no changes; useful with `--check` under cron, which mails any
+    /// output
     #[arg(long, short, conflicts_with = "verbose")]
     pub quiet: bool,
 }
 
-/// Brings the cluster up and says how to reach it.
+/// Brings the cluster up and prints how to access it.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
@@ -55,15 +56,16 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             let (file, path) = (args.run.inventory.to_string_lossy(), path.to_string_lossy());
             let (file, path) = (shell_words::quote(&file), shell_words::quote(&path));
             format!(
-                "To look at it and to use it:\n  k3sup-rs status -i {file}\n  kubectl --kubeconfig {path} get \
-                 nodes\n  k3sup-rs kubeconfig -i {file}    # merges it into your own"
+                "To inspect and use it:\n  k3sup-rs status -i {file}\n  kubectl \
+                     --kubeconfig {path} get nodes\n  k3sup-rs kubeconfig -i {file}    # merge \
+                     it into your kubeconfig"
             )
         }
     };
     output::line(&format!("\n{} {next}", is_up(&inventory)))
 }
 
-/// What there is now.
+/// Returns the success message with the number of hosts per role.
 fn is_up(inventory: &Inventory) -> String {
     let of = |role: Role, noun: &str| {
         let count = inventory.hosts.iter().filter(|host| host.role() == Some(role)).count();

@@ -1,4 +1,4 @@
-//! `k3sup-rs upgrade`: another version on every host, one server at a time.
+//! `k3sup-rs upgrade`: upgrades every node, one server at a time.
 
 use k3sup_rs_core::error::Failure;
 
@@ -6,7 +6,7 @@ use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
-/// To what, and how.
+/// Arguments of `upgrade`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -21,25 +21,26 @@ Servers go one at a time behind gates, the leader last and after handing over; t
 not come up. One minor version at a time, never back; a refusal says where to go first. Killed in the
 middle: run it again.")]
 pub struct Args {
-    /// A binary on this machine, or a version or channel of K3s [default for K3s: what the inventory names, or the
-    /// newest of its channel]
+    /// Upgrade target: a local binary, or a K3s version or channel [default for K3s: the
+    /// inventory's version, or the newest in its channel]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
     pub to: Option<String>,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// Judges the versions, asks, and upgrades.
+/// Validates the versions, asks for confirmation, and upgrades.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let follow_up = upgrade(&args.run.context(), &UpgradeRequest { to: args.to }).await?;
     match follow_up.filter(|_| args.run.output == Format::Text) {
         Some(FollowUp::UpdateInventory) => output::line(
-            "\nSay so in the inventory, too (k3s_version or k3s_binary): `k3sup-rs up` installs what stands there.",
+            "\nUpdate the inventory too (k3s_version or k3s_binary): `k3sup-rs up` \
+                 installs the version that it names.",
         ),
         Some(FollowUp::UpdateControlNode { version }) => output::line(&format!(
-            "\nThe nodes run {version} now, and this program is {}: use the new one on this machine, too. `k3sup-rs up` of \
-             an older program leaves newer binaries as they are.",
+            "\nThe nodes now run {version}, but this program is {}: upgrade it on this \
+                 machine too. An older `k3sup-rs up` leaves newer binaries unchanged.",
             k3sup_rs_core::version::own()
         )),
         None => Ok(()),

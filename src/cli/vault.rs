@@ -1,4 +1,4 @@
-//! Passwords for what `ansible-vault` encrypted: asked for, or read from files and programs.
+//! Passwords for `ansible-vault` data, from prompts, files or programs.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ use k3sup_rs_core::vault::Vault;
 
 use super::ask;
 
-/// The label of a password that has none.
+/// The label of an unlabelled password.
 const DEFAULT: &str = "default";
 
-/// Where vault passwords come from.
+/// The sources of vault passwords.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct VaultArgs {
-    /// A file with a vault password, or a program that prints one; may be given more than once
+    /// File containing a vault password, or an executable that prints one; may be repeated
     #[arg(
         long,
         alias = "vault-pass-file",
@@ -24,21 +24,21 @@ pub struct VaultArgs {
         env = "ANSIBLE_VAULT_PASSWORD_FILE"
     )]
     pub vault_password_file: Vec<PathBuf>,
-    /// Ask for the vault password
+    /// Prompt for the vault password
     #[arg(long, short = 'J', visible_alias = "ask-vault-password")]
     pub ask_vault_pass: bool,
-    /// A vault password with a label, `LABEL@FILE` or `LABEL@prompt`; may be given more than once
+    /// Labelled vault password, as `LABEL@FILE` or `LABEL@prompt`; may be repeated
     #[arg(long, value_name = "LABEL@FILE")]
     pub vault_id: Vec<String>,
 }
 
 impl VaultArgs {
-    /// Whether nobody says where a password comes from.
+    /// Returns whether no password source was given.
     pub fn is_empty(&self) -> bool {
         self.vault_id.is_empty() && self.vault_password_file.is_empty() && !self.ask_vault_pass
     }
 
-    /// All passwords, in the order in which they are tried.
+    /// Collects all passwords, in the order in which they are tried.
     pub fn vault(&self) -> Result<Vault, Failure> {
         let mut vault = Vault::default();
         for id in &self.vault_id {
@@ -66,7 +66,8 @@ fn asked(label: &str) -> Result<Secret, Failure> {
     ask::new_secret(&format!("vault password ({label})"), false)
 }
 
-/// What is in the file, or what it prints as a program, without the line break at the end.
+/// Reads a password from a file, or from its output if the file is executable, and trims
+/// whitespace.
 fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
     let bad = |why: String| {
         Failure::new(ExitCode::BadInput, format!("vault password {}: {why}", path.display()))
@@ -77,21 +78,21 @@ fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
     } else {
         let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let mut command = Command::new(program);
-        // By its name a program shows that it wants to know which password.
+        // A program named `*-client` takes the vault ID as an argument.
         if path.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("-client")) {
             command.args(["--vault-id", label]);
         }
         let output = command.stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
         let output = output
-            .map_err(|error| bad(format!("it may be executed, but does not run: {error}")))?;
+            .map_err(|error| bad(format!("the file is executable but cannot be run: {error}")))?;
         if !output.status.success() {
             return Err(bad(format!("the program failed: {}", output.status)));
         }
         output.stdout
     };
-    let text = String::from_utf8(bytes).map_err(|_| bad("it is not UTF-8 text".to_owned()))?;
+    let text = String::from_utf8(bytes).map_err(|_| bad("the password is not valid UTF-8".to_owned()))?;
     let password = Secret::new(text.trim());
-    if password.is_empty() { Err(bad("it is empty".to_owned())) } else { Ok(password) }
+    if password.is_empty() { Err(bad("the password is empty".to_owned())) } else { Ok(password) }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use super::playbook::RunArgs;
 use crate::ops::verify::{VerifyRequest, verify};
 use crate::report;
 
-/// What to try.
+/// Arguments of `verify`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -21,13 +21,13 @@ Of two or more load balancers each is stopped, too. It asks, except in a lab: an
 `distribution: k3s` their API, through which objects are written into the namespace k3sup-verify. What was stopped is
 started again, also after Ctrl-C and after a failure; after a kill, run this again, or `up`.")]
 pub struct Args {
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
-    /// Stop so many servers at once that the rest is no quorum, in the place of the other failures
+    /// Instead of the other failures, stop enough servers at once to lose quorum
     #[arg(long)]
     quorum_loss: bool,
-    /// How long each failure lasts, in seconds
+    /// Duration of each failure, in seconds
     #[arg(long, default_value_t = 5, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
 }

@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use super::output::{self, Format};
 
-/// How to show it.
+/// Arguments of `version`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     pub output: Format,
 }

@@ -4,7 +4,7 @@ use k3sup_rs_k3s::adopted::Node;
 
 use crate::ops::adopt::AdoptOutcome;
 
-/// Returns what was found, what was left out, and the commands to run next.
+/// Returns a summary of the cluster, the omitted settings and the commands to run next.
 pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     let AdoptOutcome { cluster, adopted, token_file } = outcome;
     let count = |is_server: bool, what: &str| {
@@ -19,7 +19,7 @@ pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     )];
     lines.push(format!("the token is in {}", token_file.display()));
     lines.extend(cluster.unseen.iter().map(|(name, why)| {
-        format!("not looked at: {name} ({why}). Give its address, or correct it in {file}")
+        format!("not inspected: {name} ({why}). Pass its address, or correct it in {file}")
     }));
     if !adopted.secrets.is_empty() {
         let names: Vec<&str> = adopted.secrets.iter().map(String::as_str).collect();

@@ -1,4 +1,4 @@
-//! What hosts answered to one command: equal answers together. Pure.
+//! Renders the results of `exec`, grouping hosts with identical results. Performs no I/O.
 
 use k3sup_rs_core::error::ExitCode;
 use serde::Serialize;
@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json};
 use super::style::{Paint, Style};
 use super::text::clean;
 
-/// What of a result is said in other words, or to nobody.
+/// The result fields that are shown separately or omitted.
 const SAID: [&str; 15] = [
     "changed",
     "failed",
@@ -26,20 +26,20 @@ const SAID: [&str; 15] = [
     "invocation",
 ];
 
-/// What a host answered.
+/// The result from one host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Answer {
     /// The host.
     pub host: String,
-    /// It could not be asked.
+    /// Whether the host was unreachable.
     pub unreachable: bool,
-    /// All that the module gave back.
+    /// The module's full result.
     #[serde(flatten)]
     said: Map<String, Json>,
 }
 
 impl Answer {
-    /// The result of a module.
+    /// Creates a result from a module's output.
     pub fn new(host: &str, said: Json) -> Self {
         let said = match said {
             Json::Object(mut said) => {
@@ -51,13 +51,13 @@ impl Answer {
         Self { host: host.to_owned(), unreachable: false, said }
     }
 
-    /// A host that was not reached, and why.
+    /// Creates a result for an unreachable host.
     pub fn unreachable(host: &str, why: &str) -> Self {
         let said = Map::from_iter([("msg".to_owned(), why.into())]);
         Self { host: host.to_owned(), unreachable: true, said }
     }
 
-    /// What the program would end with, were this the only host.
+    /// Returns the exit code for this result alone.
     pub fn code(&self) -> ExitCode {
         match self.said.get("failed") {
             _ if self.unreachable => ExitCode::Unreachable,
@@ -70,7 +70,7 @@ impl Answer {
         self.said.get(key).and_then(Json::as_str).unwrap_or_default().trim_end()
     }
 
-    /// How it went, in a word or two; nothing for a command that went well.
+    /// Returns a short status, which is empty for a successful command.
     fn state(&self) -> String {
         let is = |key: &str| self.said.get(key) == Some(&Json::Bool(true));
         match self.said.get("rc").and_then(Json::as_i64) {
@@ -84,10 +84,10 @@ impl Answer {
         }
     }
 
-    /// All that it said, as lines.
+    /// Returns the result's output as text.
     fn body(&self) -> String {
         let mut parts = vec![self.text("stdout").to_owned(), self.text("stderr").to_owned()];
-        // Of a command that failed the message says no more than its exit code.
+        // For a failed command, `msg` only repeats the exit code.
         if !self.said.contains_key("rc") || parts.concat().is_empty() {
             parts.push(self.text("msg").to_owned());
         }
@@ -102,7 +102,8 @@ impl Answer {
     }
 }
 
-/// The answers, each once with all hosts that gave it. The only answer of a command that went well stands alone.
+/// Renders each distinct result once, with the hosts that returned it. A single successful command
+/// is shown without a heading.
 pub fn text(answers: &[Answer], style: Style) -> String {
     if let [only] = answers
         && only.state().is_empty()

@@ -9,14 +9,14 @@ use serde::Serialize;
 
 use crate::ops::units::age;
 
-/// Seconds of a day.
+/// The number of seconds in a day.
 const DAY_S: u64 = 86_400;
 
-/// A certificate and whose it is.
+/// A certificate and its host.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Row {
-    /// Empty when it is this host's.
+    /// The host, or empty for the local node.
     #[serde(skip_serializing_if = "String::is_empty")]
     host: String,
     filename: String,

@@ -1,4 +1,5 @@
-//! What checks found: a table of hosts and checks, plain lines, and what is wrong in words. Pure.
+//! Renders check findings as a table, as plain lines, or as explanations of the problems. Performs
+//! no I/O.
 
 use std::fmt::Write as _;
 
@@ -7,10 +8,10 @@ use k3sup_rs_terminal::table::{render, table_of};
 
 use super::style::{Paint, Style};
 
-/// In the place of a host's name, for what is of all of them.
+/// The host label for cluster-wide findings.
 const CLUSTER: &str = "(cluster)";
 
-/// Checks as columns: which share one, and its header.
+/// The table columns: each header and the checks that it covers.
 const COLUMNS: &[(&str, &[Check])] = &[
     ("SYSTEM", &[Check::Reach, Check::System]),
     ("CPUS", &[Check::Processors]),
@@ -26,8 +27,8 @@ const COLUMNS: &[(&str, &[Check])] = &[
     ("DATA", &[Check::Data]),
 ];
 
-/// For a terminal: a row for each host, a column for each check, the worst value in each cell; then a
-/// line for what is of the whole cluster.
+/// Renders a table for a terminal, with a row per host, a column per check and the worst value in
+/// each cell, followed by the cluster-wide findings.
 pub fn table(findings: &[Finding], style: Style) -> String {
     let headers: Vec<&str> = ["HOST"].into_iter().chain(COLUMNS.iter().map(|one| one.0)).collect();
     let mut rows = table_of(&headers);
@@ -36,7 +37,7 @@ pub fn table(findings: &[Finding], style: Style) -> String {
             let own = findings.iter().filter(|found| {
                 found.host.as_deref() == Some(host) && checks.contains(&found.check)
             });
-            // The last of the equally bad ones: what a machine is says more than that it is there.
+            // Ties go to the last finding: the system description is more useful than reachability.
             own.max_by_key(|found| found.severity).map_or_else(|| "-".to_owned(), cell)
         });
         let row: Vec<String> = [host.to_owned()].into_iter().chain(cells).collect();
@@ -55,14 +56,14 @@ pub fn table(findings: &[Finding], style: Style) -> String {
     text
 }
 
-/// The hosts, in the findings' order.
+/// Returns the hosts in the order of the findings.
 fn hosts(findings: &[Finding]) -> Vec<&str> {
     let mut hosts: Vec<&str> = findings.iter().filter_map(|found| found.host.as_deref()).collect();
     hosts.dedup();
     hosts
 }
 
-/// A value with a mark that is seen without colours, too.
+/// Formats a value with a severity mark that is visible without colour.
 fn cell(found: &Finding) -> String {
     match found.severity {
         Severity::Good => found.value.clone(),
@@ -82,7 +83,7 @@ fn mark(severity: Severity, style: Style) -> String {
     style.paint(paint, severity.word())
 }
 
-/// For a pipe: one line for each finding: severity, host, check, value, and what is wrong.
+/// Renders one line per finding, for pipes: severity, host, check, value and message.
 pub fn lines(findings: &[Finding]) -> String {
     let width = hosts(findings).iter().map(|host| host.len()).max().unwrap_or(0).max(CLUSTER.len());
     let line = |found: &Finding| {
@@ -94,7 +95,7 @@ pub fn lines(findings: &[Finding]) -> String {
     findings.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// What is wrong, the worst first: where, what, why it matters, what to do now.
+/// Renders the problems, worst first, each with its host, description, impact and suggested action.
 pub fn wrong(findings: &[Finding], style: Style) -> String {
     let mut wrong: Vec<&Finding> =
         findings.iter().filter(|found| found.severity >= Severity::Warning).collect();
@@ -161,7 +162,7 @@ fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(St
     distinct
 }
 
-/// What `doctor` says: what is wrong, and a line that sums it up.
+/// Renders the output of `doctor`: the problems and a summary line.
 pub fn diagnosis(findings: &[Finding], style: Style) -> String {
     let of = |severity| findings.iter().filter(|found| found.severity == severity).count();
     let (bad, warnings) = (of(Severity::Bad), of(Severity::Warning));
@@ -184,7 +185,7 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
     format!("{}\n\n{summary}", wrong(findings, style))
 }
 
-/// `1 warning`, `2 warnings`.
+/// Formats a count with its noun: `1 warning`, `2 warnings`.
 pub fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }

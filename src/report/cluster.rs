@@ -1,4 +1,4 @@
-//! The cluster's state as tables: what `status` and `nodes` show. Pure.
+//! Renders the cluster state as tables for `status` and `nodes`. Performs no I/O.
 
 use std::fmt::Write as _;
 
@@ -10,10 +10,10 @@ use k3sup_rs_terminal::table::{render, table};
 
 use crate::ops::units::{age, bytes};
 
-/// Certificates with fewer days left than this are pointed out.
+/// Certificates that expire in fewer days than this are highlighted.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
 
-/// All that `status` shows: summary, members, nodes, certificates, warnings.
+/// Renders the output of `status`: summary, members, nodes, certificates and warnings.
 pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
     let mut text = summary(view);
     if !view.members.is_empty() {
@@ -32,7 +32,7 @@ pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
     text
 }
 
-/// What `status --watch` shows: what may change at any moment, with the `loads` of the hosts, in few lines.
+/// Renders the compact output of `status --watch`: the fast-changing state and the hosts' `loads`.
 pub fn watched(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
     let mut text = summary(view);
     if !view.members.is_empty() {
@@ -42,7 +42,7 @@ pub fn watched(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
     let first = view.certificates.iter().min_by_key(|certificate| certificate.not_after_unix_s);
     if let Some(first) = first {
         let left = age(first.not_after_unix_s.saturating_sub(now_unix_s));
-        let _ = write!(text, "\n\nthe first certificate ends in {left}: {}", first.file);
+        let _ = write!(text, "\n\nthe first certificate expires in {left}: {}", first.file);
     }
     for warning in warnings(view, now_unix_s) {
         let _ = write!(text, "\nwarning: {warning}");
@@ -51,7 +51,7 @@ pub fn watched(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
 }
 
 fn summary(view: &ClusterView) -> String {
-    // Only K3s answers without members of its own.
+    // Only K3s can be ready without store members.
     if view.members.is_empty() && view.ready {
         let kind = "SQLite or an external datastore: it has no members here";
         return format!("cluster {}\nstore   {kind}", view.cluster_id);
@@ -116,7 +116,7 @@ fn role(view: &ClusterView, member: &MemberView) -> &'static str {
     }
 }
 
-/// The nodes as `kubectl get nodes` lists them; `wide` adds what `-o wide` adds.
+/// Renders the nodes like `kubectl get nodes`, or like `-o wide` if `wide` is set.
 pub fn nodes(nodes: &[NodeView], now_unix_s: u64, wide: bool) -> String {
     let mut rows =
         if wide { wide_header() } else { table(["NAME", "STATUS", "ROLES", "AGE", "VERSION"]) };
@@ -249,7 +249,7 @@ mod tests {
     fn who_watches_sees_what_changes_on_a_small_terminal() {
         let text = watched(&view(), "HOST   LOAD\na      0.5", 100);
         assert!(text.contains("MEMBER") && text.contains("a      0.5"), "{text}");
-        assert!(text.contains("the first certificate ends in"), "{text}");
+        assert!(text.contains("the first certificate expires in"), "{text}");
         assert!(!text.contains("CERTIFICATE") && text.lines().count() < 20, "{text}");
     }
 

@@ -1,4 +1,4 @@
-//! Signs of life for output that is not a terminal: a line at intervals while one step runs.
+//! Prints a periodic progress line during long steps when the output is not a terminal.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use super::text::clean;
 /// Time between two lines about the same step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(30);
 
-/// Reports the current step from a thread of its own, because a run emits no event while it waits.
+/// Reports the current step from a dedicated thread, because a run emits no event while it waits.
 pub(super) struct Heartbeat {
-    /// Takes the description of each step that starts; `None` while no step runs.
+    /// Sends the description of each step as it starts, or `None` while no step runs.
     steps: Sender<Option<String>>,
     /// The hosts of the play's batch.
     batch: Vec<String>,
@@ -27,7 +27,7 @@ impl Heartbeat {
         Self { steps, batch: Vec::new() }
     }
 
-    /// Follows the run.
+    /// Updates the current step from `event`.
     pub(super) fn event(&mut self, event: &Event) {
         let step = match event {
             Event::Play { hosts, .. } => {
@@ -40,7 +40,7 @@ impl Heartbeat {
             Event::Recap { .. } => None,
             _ => return,
         };
-        // Without the thread there is only less output.
+        // If the thread is gone, only progress lines are lost.
         let _ = self.steps.send(step);
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value as Json, json};
 
 /// Returns all groups, and the variables of `hosts`.
 pub(crate) fn list(inventory: &Inventory, hosts: &[&Host]) -> Map<String, Json> {
-    // As `ansible-inventory --list` gives it: templates stay what they are.
+    // As in `ansible-inventory --list`, templates are not rendered.
     let vars: Map<String, Json> = hosts
         .iter()
         .map(|host| (host.name.clone(), Json::Object(shown_vars(host, &|_, value| value.clone()))))
@@ -73,7 +73,7 @@ fn connection(host: &Host) -> String {
     }
 }
 
-/// Each group's own hosts and the groups below it, but for groups with neither.
+/// Returns each group's direct hosts and child groups, omitting groups that have neither.
 pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
     let mut all = Map::new();
     for name in &inventory.named {
@@ -98,7 +98,7 @@ fn below<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
     inventory.children.get(group).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// The tree in the form of `ansible-inventory --graph`.
+/// Renders the group tree like `ansible-inventory --graph`.
 pub(crate) fn graph(inventory: &Inventory) -> String {
     let mut lines = vec!["@all:".to_owned()];
     for group in below(inventory, "all") {
@@ -118,7 +118,7 @@ fn branch(inventory: &Inventory, group: &str, depth: usize, lines: &mut Vec<Stri
     }
 }
 
-/// The host's variables, rendered; what cannot be rendered as it is written.
+/// Returns the host's rendered variables. Those that fail to render are returned as written.
 pub(crate) fn rendered_vars(host: &Host) -> Map<String, Json> {
     let engine = Engine::new();
     shown_vars(host, &|name, value| {
@@ -131,7 +131,8 @@ pub(crate) fn rendered_vars(host: &Host) -> Map<String, Json> {
     })
 }
 
-/// The host's variables, secrets masked; `template` says what is shown for one that a person wrote.
+/// Returns the host's variables with secrets masked. `template` supplies the value to show for a
+/// templated variable.
 fn shown_vars(host: &Host, template: &dyn Fn(&str, &Json) -> Json) -> Map<String, Json> {
     let show = |name: &str, var: &Var| match var {
         Var::Secret(_) | Var::Sensitive { .. } => Json::from(MASK),

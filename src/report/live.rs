@@ -1,5 +1,5 @@
-//! What moves while a run goes on: a line with the step under way, its hosts and its time, and a bar for each
-//! executor that is pushed. Nothing of it stays.
+//! The transient progress display of a run: a line with the current step, its hosts and elapsed
+//! time, and a bar for each executor upload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,24 +11,24 @@ use k3sup_rs_terminal::output::moving;
 use super::short::named;
 use super::text::clean;
 
-/// How often the line is drawn.
+/// The redraw interval.
 const TICK: Duration = Duration::from_millis(200);
 
-/// What a run has there.
+/// The state of the progress display.
 #[derive(Default)]
 pub(super) struct Live {
     uploads: BTreeMap<String, ProgressBar>,
     /// Drawn from the first connection to the recap.
     line: Option<ProgressBar>,
     over: bool,
-    /// Hosts that do not answer yet.
+    /// The hosts that have not connected yet.
     awaited: BTreeSet<String>,
     /// The hosts of the play's batch.
     batch: Vec<String>,
 }
 
 impl Live {
-    /// Shows what `event` says is under way.
+    /// Updates the display from `event`.
     pub(super) fn event(&mut self, event: &Event) {
         match event {
             Event::Upload { host, done_bytes, total_bytes } => {
@@ -40,10 +40,10 @@ impl Live {
                 } else {
                     self.awaited.insert(host.clone());
                 }
-                // In the middle of a play the step counts.
+                // During a play, the current step takes priority.
                 if self.batch.is_empty() {
                     self.say(&match self.awaited.len() {
-                        0 => "looking at the hosts".to_owned(),
+                        0 => "inspecting the hosts".to_owned(),
                         _ => format!("connecting to {}", self.hosts_awaited()),
                     });
                 }

@@ -1,30 +1,30 @@
-//! How much hosts have to do, as a table. Pure.
+//! Renders the load of hosts as a table. Performs no I/O.
 
 use k3sup_rs_terminal::table::{render, table};
 use serde::Serialize;
 
 use crate::ops::units::{age, bytes};
 
-/// How much a host has to do; nothing of one that does not answer.
+/// The load of a host. The metrics are `None` if the host did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HostLoad {
     /// The host.
     pub host: String,
-    /// Load of the last minute, in thousandths.
+    /// The one-minute load average, in thousandths.
     pub load_milli: Option<u64>,
-    /// Memory that can be had without swapping, in bytes.
+    /// The memory available without swapping, in bytes.
     pub memory_available_bytes: Option<u64>,
-    /// How long the machine is up, in seconds.
+    /// The uptime, in seconds.
     pub uptime_s: Option<u64>,
-    /// Why it is not known.
+    /// The reason why the metrics are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
 
 impl HostLoad {
-    /// A host that does not answer.
+    /// Creates the entry for a host that did not respond.
     pub fn unknown(host: &str, why: &str) -> Self {
-        // Its name stands beside it.
+        // The host name has its own column.
         let why = why.strip_prefix(&format!("{host}: ")).unwrap_or(why);
         Self {
             host: host.to_owned(),
@@ -36,7 +36,7 @@ impl HostLoad {
     }
 }
 
-/// A row for each host.
+/// Renders a table with one row per host.
 pub fn loads(hosts: &[HostLoad]) -> String {
     let mut rows = table(["HOST", "LOAD", "MEMORY FREE", "UP", ""]);
     let dash = || "-".to_owned();

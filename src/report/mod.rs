@@ -1,4 +1,4 @@
-//! Events → text, tables and JSON. Knows nothing of how they came to be.
+//! Renders events as text, tables and JSON, independently of how they were produced.
 
 pub(crate) mod adopt;
 pub mod answers;

@@ -5,10 +5,10 @@ use crate::ops::secrets_encrypt::EncryptionState;
 /// Describes `state` and the next step. `inventory` is quoted for a shell.
 pub(crate) fn text(state: &EncryptionState, inventory: &str) -> String {
     if state.enable != Some(true) {
-        let begun = if state.enable.is_some() { " A key is there." } else { "" };
+        let begun = if state.enable.is_some() { " A key exists." } else { "" };
         return format!(
-            "Secrets are in the store as they are, not encrypted.{begun}\nTo encrypt them: k3sup-rs \
-             secrets-encrypt enable -i {inventory}"
+            "Secrets are stored as they are, not encrypted.{begun}\nTo encrypt them: \
+                 k3sup-rs secrets-encrypt enable -i {inventory}"
         );
     }
     let key = format!("Secrets are encrypted: {}, stage {}", state.active_key, state.stage);
@@ -22,8 +22,8 @@ pub(crate) fn text(state: &EncryptionState, inventory: &str) -> String {
         return format!("{key}\nAll servers have the same keys.");
     }
     format!(
-        "{key}\nThe servers have different keys: {}\nTo end that: k3sup-rs secrets-encrypt rotate-keys -i \
-         {inventory}",
+        "{key}\nThe servers have different keys: {}\nTo fix this: k3sup-rs \
+             secrets-encrypt rotate-keys -i {inventory}",
         state.difference
     )
 }
@@ -36,7 +36,7 @@ mod tests {
     fn what_k3s_says_is_told_with_what_to_do() {
         let told = |json: &str| text(&serde_json::from_str(json).unwrap(), "i.yaml");
         assert!(told("{\"stage\":\"\",\"activekey\":\"\"}").contains("enable -i i.yaml"));
-        assert!(told("{\"stage\":\"start\",\"enable\":false}").contains("A key is there."));
+        assert!(told("{\"stage\":\"start\",\"enable\":false}").contains("A key exists."));
         let on =
             "{\"stage\":\"reencrypt_finished\",\"activekey\":\"AES-CBC aescbckey\",\"enable\":true";
         assert!(told(&format!("{on},\"hashmatch\":true}}")).ends_with("the same keys."));

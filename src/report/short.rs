@@ -1,5 +1,5 @@
-//! A run in few lines: what was changed, what took long, what failed, and what hosts have to say. The rest is
-//! counted at the end. Pure: it gives text and is told the time.
+//! The compact run output: changes, slow steps, failures and messages from hosts. Everything else
+//! is only counted in the recap. Performs no I/O, and the caller supplies the time.
 
 use std::time::Duration;
 
@@ -8,19 +8,20 @@ use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 use super::style::Paint;
 use super::text::{self, COUNTS, Count, Detail, clean};
 
-/// A step's time is told when it took so long.
+/// Steps that take at least this long are shown with their duration.
 const LONG: Duration = Duration::from_secs(2);
 
-/// A step that changed nothing is told of when it took so long.
+/// Steps that take at least this long are shown even if they changed nothing.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Least columns that a text is broken into.
+/// The minimum width to which text is wrapped.
 const ROOM_MIN: usize = 20;
 
-/// Most hosts that are named in a line.
+/// The maximum number of hosts named in a line.
 const NAMED_MAX: usize = 5;
 
-/// Most hosts that have a line of the recap each. Of more, those that went well alike share one.
+/// The maximum number of hosts that each get a recap line. Above it, successful hosts with equal
+/// counts share a line.
 const RECAP_MAX: usize = 10;
 
 /// A step of the playbook, on the hosts of a batch.
@@ -30,15 +31,15 @@ struct Step {
     handler: bool,
     begun: Duration,
     took: Duration,
-    /// Where it changed something.
+    /// The hosts on which the step made changes.
     changed: Vec<String>,
 }
 
-/// What is known of a run so far.
+/// The state of the compact output during a run.
 #[derive(Clone, Debug)]
 pub struct Short {
     detail: Detail,
-    /// Columns of the terminal; without one no line is broken.
+    /// The terminal width. Without a terminal, lines are not wrapped.
     width: Option<usize>,
     check: bool,
     /// The run was refused or interrupted.
@@ -48,12 +49,12 @@ pub struct Short {
     play: String,
     batch: Vec<String>,
     step: Option<Step>,
-    /// What will be told in one line for each group of hosts.
+    /// The finished steps that are not printed yet.
     steps: Vec<Step>,
 }
 
 impl Short {
-    /// Nothing happened yet.
+    /// Creates the state for a new run.
     pub fn new(detail: Detail, width: Option<usize>) -> Self {
         Self {
             detail,
@@ -68,7 +69,8 @@ impl Short {
         }
     }
 
-    /// Takes in an event, `at` so long after the beginning; gives the lines that can be shown now.
+    /// Processes an event that occurred `at` after the start, and returns the lines that are ready
+    /// to print.
     pub fn event(&mut self, event: &Event, at: Duration) -> Vec<String> {
         let style = self.detail.style;
         match event {
@@ -79,7 +81,7 @@ impl Short {
             }
             Event::Play { name, hosts } => {
                 let said = self.told(at);
-                // Plays whose batches have an order of their own name each batch.
+                // Plays with a custom batch order append the batch's hosts to their name.
                 let name = name.strip_suffix(&format!(": {}", hosts.join(", "))).unwrap_or(name);
                 if self.play != name {
                     name.clone_into(&mut self.play);
@@ -132,7 +134,7 @@ impl Short {
                 }
                 Vec::new()
             }
-            // What a handler says in the place of another is for those who read playbooks.
+            // Messages from handlers are only of interest to playbook authors.
             Status::Ok if !handler => match &result.message {
                 Some(message) if message != HIDDEN => {
                     let mut said = self.told(at);
@@ -145,7 +147,7 @@ impl Short {
         }
     }
 
-    /// All that is known of a failure.
+    /// Renders all details of a failure.
     fn failure(&self, result: &TaskResult) -> Vec<String> {
         let style = self.detail.style;
         let word = match result.status {
@@ -167,7 +169,7 @@ impl Short {
         lines
     }
 
-    /// The step under way is over.
+    /// Finishes the current step.
     fn end_step(&mut self, at: Duration) {
         let Some(mut step) = self.step.take() else { return };
         step.took = at.saturating_sub(step.begun);
@@ -179,11 +181,11 @@ impl Short {
         }
     }
 
-    /// What was done and is not told yet: a line for each group of hosts on which the same was done.
+    /// Flushes the finished steps, with one line per group of hosts that had the same changes.
     fn told(&mut self, at: Duration) -> Vec<String> {
         let under_way = self.step.as_ref().map(|step| (step.name.clone(), step.handler));
         self.end_step(at);
-        // More results of it may follow.
+        // More results for the current step may follow.
         self.step =
             under_way.map(|(name, handler)| Step { name, handler, begun: at, ..Step::default() });
         let steps = std::mem::take(&mut self.steps);
@@ -201,7 +203,7 @@ impl Short {
         groups.iter().map(|(hosts, names)| self.line(&named(hosts), &names.join(", "))).collect()
     }
 
-    /// `host: text`, below the play's name if that was not shown yet.
+    /// Formats `host: text`, preceded by the play's name if that has not been shown yet.
     fn line(&mut self, hosts: &str, said: &str) -> String {
         let style = self.detail.style;
         let title = self.title.take().map(|title| format!("{}\n", style.strong(&clean(&title))));
@@ -213,7 +215,7 @@ impl Short {
     fn recap(&self, hosts: &[HostRecap], elapsed_ms: u64) -> Vec<String> {
         let rows = rows(hosts);
         let width = rows.iter().map(|row| row.host.chars().count()).max().unwrap_or(0);
-        // Columns of which all hosts have none are left out.
+        // Omit columns that are zero for every host.
         let is_shown = |(name, count): &&Count| {
             ["ok", "changed"].contains(name) || hosts.iter().any(|host| count(host) > 0)
         };
@@ -240,7 +242,7 @@ impl Short {
     }
 }
 
-/// The lines of a recap. Each host that failed has its own.
+/// Returns the rows of the recap. Each failed host gets its own row.
 fn rows(hosts: &[HostRecap]) -> Vec<HostRecap> {
     let counts = |host: &HostRecap| COUNTS.map(|(_, count)| count(host));
     let mut rows: Vec<(&HostRecap, usize)> = Vec::new();
@@ -258,7 +260,7 @@ fn rows(hosts: &[HostRecap]) -> Vec<HostRecap> {
     rows.into_iter().map(row).collect()
 }
 
-/// The step that a result is of, with the loop's item.
+/// Returns the task name of a result, with its loop item.
 fn what(result: &TaskResult) -> String {
     match &result.item {
         Some(item) => clean(&format!("{} ({item})", result.task)),
@@ -266,7 +268,7 @@ fn what(result: &TaskResult) -> String {
     }
 }
 
-/// Names of hosts, the first ones when there are many.
+/// Joins host names, abbreviating a long list.
 pub(super) fn named(hosts: &[String]) -> String {
     if hosts.len() <= NAMED_MAX {
         return hosts.join(", ");
@@ -275,9 +277,9 @@ pub(super) fn named(hosts: &[String]) -> String {
     format!("{first} and {} more", hosts.len() + 1 - NAMED_MAX)
 }
 
-/// `text` in lines of `width` columns, the first of which begins at `indent`, and so do all others.
+/// Wraps `text` to `width` columns, with every line starting at column `indent`.
 fn wrapped(text: &str, indent: usize, width: Option<usize>) -> String {
-    // Where next to nothing is left, the terminal may break it.
+    // If there is too little room, leave the wrapping to the terminal.
     let room = width.and_then(|width| width.checked_sub(indent)).filter(|room| *room >= ROOM_MIN);
     let room = room.unwrap_or(usize::MAX);
     let mut lines = Vec::new();

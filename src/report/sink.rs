@@ -1,4 +1,4 @@
-//! Where events become output: lines for people, with a moving one on a terminal, or JSON lines.
+//! Event sinks: human-readable text, with live progress on a terminal, or JSON lines.
 
 use std::io::{IsTerminal as _, Write};
 use std::time::Instant;
@@ -12,35 +12,35 @@ use super::short::Short;
 use super::terminal::printable;
 use super::text::{Detail, lines};
 
-/// How much of a run is shown.
+/// The level of detail at which a run is shown.
 pub enum Look {
     /// Every result, as ansible-playbook shows it.
     Whole,
-    /// What was changed, waited for or failed; lines as long as the terminal is wide, if it is one.
+    /// Only changes, long waits and failures, wrapped to the terminal width if there is a terminal.
     Short {
-        /// Its columns.
+        /// The terminal width.
         width: Option<usize>,
-        /// Nothing at all, unless something was changed or failed.
+        /// Whether to print nothing unless something changed or failed.
         quiet: bool,
     },
-    /// Nothing but warnings: the results are shown in another way.
+    /// Only warnings, because the results are shown separately.
     Warnings,
 }
 
-/// What makes lines of events.
+/// Converts events to lines.
 enum Teller {
     Whole {
-        /// The header of the play or task that has no result yet. A task that nothing came of (all
-        /// hosts were skipped by their batch) leaves no empty header behind.
+        /// The headers of the play or task that has no result yet. Deferring them avoids an empty
+        /// header for a task that was skipped on all hosts of the batch.
         pending: Vec<String>,
     },
     Short(Box<Short>),
-    /// The same, and what it has to say until it is known whether that matters.
+    /// Compact output, buffered until the recap shows whether anything changed or failed.
     Quiet(Box<Short>, Vec<String>),
     Warnings,
 }
 
-/// Shows lines, and what is under way on a terminal.
+/// Prints events as text, with live progress on a terminal.
 pub struct TextSink<W: Write + Send> {
     out: W,
     detail: Detail,
@@ -51,7 +51,7 @@ pub struct TextSink<W: Write + Send> {
 }
 
 impl<W: Write + Send> TextSink<W> {
-    /// Writes to `out`; what moves is drawn on standard error when `live`.
+    /// Creates a sink that writes to `out`. If `live` is set, progress is drawn on standard error.
     pub fn new(out: W, look: &Look, detail: Detail, live: bool) -> Self {
         let teller = match look {
             Look::Whole => Teller::Whole { pending: Vec::new() },
@@ -81,7 +81,7 @@ impl<W: Write + Send> TextSink<W> {
         let (out, colour) = (&mut self.out, self.detail.style.colour);
         moving().suspend(|| {
             for line in lines {
-                // A reader that went away (`| head`) must not end the run in its middle.
+                // A closed pipe (`| head`) must not abort the run.
                 let _ = writeln!(out, "{}", printable(line, colour));
             }
             let _ = out.flush();
@@ -89,12 +89,12 @@ impl<W: Write + Send> TextSink<W> {
     }
 }
 
-/// Whether something was changed on a host, or went wrong there.
+/// Returns whether a host changed, failed or was unreachable.
 fn matters(host: &HostRecap) -> bool {
     host.changed + host.failed + host.unreachable > 0
 }
 
-/// The lines of `event` in Ansible's look, with the headers above them that were kept back.
+/// Returns the Ansible-style lines for `event`, preceded by any deferred headers.
 fn whole(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<String> {
     match event {
         Event::Play { .. } => *pending = lines(event, detail),
@@ -177,7 +177,7 @@ pub struct JsonSink<W: Write + Send> {
 }
 
 impl<W: Write + Send> JsonSink<W> {
-    /// Writes to `out`.
+    /// Creates a sink that writes to `out`.
     pub fn new(out: W) -> Self {
         Self { out }
     }
@@ -186,7 +186,7 @@ impl<W: Write + Send> JsonSink<W> {
 impl<W: Write + Send> EventSink for JsonSink<W> {
     fn event(&mut self, event: &Event) {
         if let Ok(text) = serde_json::to_string(event) {
-            // As above: a reader that went away does not end the run.
+            // A closed pipe must not abort the run.
             let _ = writeln!(self.out, "{}", printable(&text, false));
             let _ = self.out.flush();
         }

@@ -1,4 +1,4 @@
-//! All variants of a line, and what a whole run looks like.
+//! Tests every kind of output line and the output of a complete run.
 
 use std::time::Duration;
 
@@ -111,7 +111,8 @@ fn a_quiet_run_says_nothing_unless_something_was_changed() {
     assert!(told(1).starts_with("[WARNING]: 2 servers\n"), "{}", told(1));
 }
 
-/// Batches of one play share its heading, hosts with the same steps a line; long waits are told.
+/// Batches of a play share its heading, hosts with the same steps share a line, and long waits are
+/// shown.
 #[test]
 fn what_was_done_is_a_line_for_each_batch() {
     let mut short = Short::new(Detail::default(), None);
@@ -184,7 +185,7 @@ fn colours_only_when_asked() {
     assert!(!shown(Detail::default()).contains('\u{1b}'));
     let coloured = shown(Detail { style: Style { colour: true }, ..Detail::default() });
     assert!(coloured.contains("\u{1b}[32mok: [server1]\u{1b}[0m"));
-    assert!(!coloured.contains("\u{1b}[2J"), "what a host says cannot steer the terminal");
+    assert!(!coloured.contains("\u{1b}[2J"), "output from a host must not control the terminal");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Events as Ansible shows them: plain lines. Pure: gives text, does not print.
+//! Renders events as plain lines in Ansible's style. Performs no I/O.
 
 use k3sup_rs_runner::event::{Event, HostRecap, Status, TaskResult};
 
@@ -8,18 +8,18 @@ use super::terminal::is_control;
 /// Width of a banner, as Ansible's on a terminal of 80 columns.
 const BANNER_WIDTH: usize = 79;
 
-/// What to show beside the results.
+/// Options for the detail shown with results.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Detail {
-    /// Diffs.
+    /// Whether to show diffs.
     pub diff: bool,
-    /// How much: 0 is results; 1 adds reasons and round trips.
+    /// The verbosity: 0 shows results, and 1 adds reasons and round trips.
     pub verbosity: u8,
-    /// Colour.
+    /// The colour settings.
     pub style: Style,
 }
 
-/// A column of the recap, as Ansible calls it.
+/// A recap column: its name in Ansible and its value for a host.
 pub(super) type Count = (&'static str, fn(&HostRecap) -> u32);
 
 /// The columns of the recap, in Ansible's order.
@@ -33,7 +33,7 @@ pub(super) const COUNTS: [Count; 7] = [
     ("ignored", |host| host.ignored),
 ];
 
-/// The lines of an event; none for what only a progress bar shows.
+/// Returns the lines for an event. Events that only update the progress display have none.
 pub fn lines(event: &Event, detail: Detail) -> Vec<String> {
     let style = detail.style;
     match event {
@@ -145,7 +145,7 @@ fn recap_line(host: &HostRecap, width: usize, detail: Detail) -> String {
     line
 }
 
-/// The host's name in the colour of how it went.
+/// Returns the host's name, coloured by its outcome.
 pub(super) fn recap_name(host: &HostRecap, width: usize, style: Style) -> String {
     let paint = if host.failed + host.unreachable > 0 {
         Paint::Failed
@@ -157,14 +157,14 @@ pub(super) fn recap_name(host: &HostRecap, width: usize, style: Style) -> String
     style.paint(paint, &format!("{:<width$}", host.host))
 }
 
-/// `ok=2    changed=1`: these columns of a host.
+/// Formats the given columns for a host, like `ok=2    changed=1`.
 pub(super) fn counts(host: &HostRecap, columns: &[&Count]) -> String {
     let counts = columns.iter().map(|(name, count)| format!("{name}={:<4}", count(host)));
     counts.collect::<Vec<_>>().join(" ").trim_end().to_owned()
 }
 
-/// What a host says is data: control characters, which could move the cursor or change colours, are
-/// shown as `?`. Line ends and tabs stay.
+/// Replaces control characters in text from a host with `?`, so that it cannot move the cursor or
+/// change colours. Newlines and tabs are preserved.
 pub(super) fn clean(text: &str) -> String {
     text.chars().map(|c| if is_control(c) { '?' } else { c }).collect()
 }

@@ -41,11 +41,11 @@ pub(crate) fn text(verdict: &Verdict) -> String {
         ));
     }
     if let Some(why) = &verdict.uncompared {
-        shown.push(format!("what the members hold was not compared: {why}"));
+        shown.push(format!("the members' data was not compared: {why}"));
     }
     shown.push(
-        "RTO: the longest time in which the worst of the clients had no write acknowledged. BACK: from the start to \
-         a voter that has caught up."
+        "RTO: the longest time that any client went without an acknowledged write. BACK: \
+             the time from the restart until the member is a caught-up voter."
             .to_owned(),
     );
     shown.join("\n")

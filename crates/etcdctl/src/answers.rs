@@ -1,5 +1,5 @@
-//! The answers of the API as etcdctl's JSON and fields have them (etcd 3.5,
-//! `etcdctl/ctlv3/command/printer*.go`), as far as the commands here get them.
+//! Formats API responses like etcdctl's `json` and `fields` output (etcd 3.5,
+//! `etcdctl/ctlv3/command/printer*.go`).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json};
 
 use super::show::{Answer, Fields, Table};
 
-/// As Go writes it: without what is zero.
+/// Returns the header as JSON, omitting zero values as Go does.
 pub(super) fn header(header: Option<&ResponseHeader>) -> Json {
     let header = header.copied().unwrap_or_default();
     sparse(json!({
@@ -36,7 +36,7 @@ fn pair(pair: &KeyValue) -> Json {
     }))
 }
 
-/// Without fields that are zero, false or empty.
+/// Removes the fields that are zero, false or empty.
 pub(super) fn sparse(value: Json) -> Json {
     let Json::Object(mut fields) = value else { return value };
     fields.retain(|_, value| match value {
@@ -50,7 +50,7 @@ pub(super) fn sparse(value: Json) -> Json {
     Json::Object(fields)
 }
 
-/// The fields of the header and `more` beside each other, as Go writes a struct within a struct.
+/// Merges the header's fields with `more`, as Go serializes an embedded struct.
 fn beside(of: Option<&ResponseHeader>, more: Json) -> Json {
     let mut value = header(of);
     if let (Some(fields), Json::Object(more)) = (value.as_object_mut(), more) {
@@ -59,7 +59,7 @@ fn beside(of: Option<&ResponseHeader>, more: Json) -> Json {
     value
 }
 
-/// The answer is a message of the API.
+/// Implements `message` for a response that is a protobuf message.
 macro_rules! encoded {
     () => {
         fn message(&self) -> Option<Vec<u8>> {
@@ -116,7 +116,7 @@ impl Answer for DeleteRangeResponse {
     encoded!();
 }
 
-/// The kind of a change, in the API's word.
+/// Returns the API's name for the event type.
 pub(super) fn kind(event: &Event) -> &'static str {
     event.r#type().as_str_name()
 }
@@ -233,7 +233,7 @@ fn member(member: &Member) -> Json {
     }))
 }
 
-/// A member as `member list` has it in a line.
+/// Returns the columns that `member list` prints for a member.
 fn member_row(member: &Member) -> Vec<String> {
     let started = if member.name.is_empty() { "unstarted" } else { "started" };
     vec![
@@ -272,7 +272,7 @@ impl Answer for MemberListResponse {
     }
 }
 
-/// Answers to a change of members, which are alike.
+/// Implements `Answer` for the membership change responses, which share one format.
 macro_rules! membership {
     ($($answer:ty),*) => {$(
         impl Answer for $answer {

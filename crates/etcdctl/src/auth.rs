@@ -1,4 +1,4 @@
-//! Whether users must log in: `auth enable|disable|status`.
+//! Authentication commands: `auth enable|disable|status`.
 
 use clap::Subcommand;
 use k3sup_rs_core::error::Failure;
@@ -13,16 +13,16 @@ use super::connection::Connection;
 use super::show::Show;
 use crate::output;
 
-/// The user that may do everything, and the role that lets it.
+/// The name of the superuser and of its role.
 const ROOT: &str = "root";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Let users only in; a user `root` must be there, and gets the role `root`
+    /// Enable authentication; the user `root` must exist and is granted the role `root`
     Enable,
-    /// Let everybody in
+    /// Disable authentication
     Disable,
-    /// Print whether users must log in
+    /// Print whether authentication is enabled
     Status,
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn run(
     }
 }
 
-/// Enables it; gives the user `root` its role first where it has none.
+/// Enables authentication, first granting the `root` role to the user `root` if needed.
 async fn enable(connection: &Connection, client: &mut Client) -> Result<(), Failure> {
     let auth = &mut client.auth;
     match connection.answer(auth.auth_enable(AuthEnableRequest {})).await {

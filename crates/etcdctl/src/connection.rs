@@ -1,4 +1,4 @@
-//! Whom the client talks to, and with which certificates.
+//! Client connection settings: endpoints, certificates and credentials.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,10 +12,10 @@ use k3sup_rs_store::rpc::client::{Client, User};
 
 use super::passwords;
 
-/// Where a server writes how it is asked.
+/// The file in which a server records its endpoint and client certificates.
 const ENVIRONMENT: &str = "/var/lib/k3sup/server/cred/etcdctl.env";
 
-/// etcdctl's flags for all commands.
+/// etcdctl's global flags.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Connection {
     /// gRPC endpoints, comma-separated [default: this host's server, else 127.0.0.1:2379]
@@ -28,15 +28,15 @@ pub(super) struct Connection {
     )]
     endpoints: Vec<String>,
 
-    /// CA of the servers' certificates
+    /// CA bundle used to verify server certificates
     #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
 
-    /// Certificate of this client
+    /// Client certificate
     #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE")]
     cert: Option<PathBuf>,
 
-    /// Its key
+    /// Private key of the client certificate
     #[arg(
         long = "key",
         id = "client-key",
@@ -46,11 +46,11 @@ pub(super) struct Connection {
     )]
     key: Option<PathBuf>,
 
-    /// Take any certificate of a server: for tests
+    /// Skip verification of server certificates (for testing only)
     #[arg(long, global = true)]
     insecure_skip_tls_verify: bool,
 
-    /// Ask as this user; its password is asked for on the terminal when it is given nowhere
+    /// Authenticate as this user; prompts for the password if none is given
     #[arg(
         long,
         global = true,
@@ -60,18 +60,18 @@ pub(super) struct Connection {
     )]
     user: Option<Secret>,
 
-    /// The user's password; others on this host can see it here, on the terminal they cannot
+    /// Password for --user; unlike a prompted password, it is visible to other users of this host
     #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<Secret>,
 
-    /// How long a call may take, in seconds or as 5s, 1m
+    /// Timeout for each request, such as 5s or 1m
     #[arg(long, global = true, default_value = "5s", value_name = "TIME")]
     command_timeout: humantime::Duration,
 }
 
 impl Connection {
-    /// With the endpoint and certificates of this host's server when nothing was given, and with the
-    /// user's password, which a person is asked for.
+    /// Fills in missing settings: uses the local server's endpoint and certificates if no endpoint
+    /// was given, and prompts for the user's password.
     pub(super) fn completed(mut self) -> Result<Self, Failure> {
         self.complete_password()?;
         if !self.endpoints.is_empty() {
@@ -88,7 +88,7 @@ impl Connection {
         Ok(self)
     }
 
-    /// Asks for the user's password when it was not given.
+    /// Prompts for the user's password if it was not given.
     fn complete_password(&mut self) -> Result<(), Failure> {
         let named = |user: &Secret| !user.is_empty() && !user.expose().contains(':');
         let is_given = self.password.as_ref().is_some_and(|password| !password.is_empty());
@@ -98,7 +98,7 @@ impl Connection {
         Ok(())
     }
 
-    /// In whose name is asked.
+    /// Returns the credentials to authenticate with.
     fn user(&self) -> Option<User> {
         let user = self.user.as_ref().filter(|user| !user.is_empty())?.expose();
         if let Some(password) = self.password.clone().filter(|password| !password.is_empty()) {
@@ -108,7 +108,7 @@ impl Connection {
         Some(User { name: name.to_owned(), password: password.into() })
     }
 
-    /// Takes `export NAME=value`.
+    /// Applies one `export NAME=value` line.
     fn take(&mut self, line: &str) {
         let assignment = line.strip_prefix("export ").and_then(|line| line.split_once('='));
         let Some((name, value)) = assignment else { return };
@@ -123,22 +123,22 @@ impl Connection {
         }
     }
 
-    /// The endpoints.
+    /// Returns the endpoints.
     pub(super) fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 
-    /// The same with other endpoints.
+    /// Returns a copy that uses `endpoints` instead.
     pub(super) fn at(&self, endpoints: Vec<String>) -> Self {
         Self { endpoints, ..self.clone() }
     }
 
-    /// How long a call may take.
+    /// Returns the request timeout.
     pub(super) fn patience(&self) -> Duration {
         self.command_timeout.into()
     }
 
-    /// A client of all endpoints.
+    /// Creates a client for all endpoints.
     pub(super) fn client(&self) -> Result<Client, Failure> {
         let bad = |error: &dyn std::error::Error| {
             Failure::new(ExitCode::BadInput, k3sup_rs_core::error::chain(error))
@@ -148,7 +148,7 @@ impl Connection {
             .map_err(|error| bad(&error))
     }
 
-    /// `None` without any file and without a word of TLS.
+    /// Builds the TLS configuration, or returns `None` if no flag or endpoint calls for TLS.
     fn tls(&self) -> Result<Option<std::sync::Arc<rustls::ClientConfig>>, Failure> {
         let is_https = self.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
         let has_files = self.cacert.is_some() || self.cert.is_some();
@@ -163,7 +163,7 @@ impl Connection {
             }
             (None, None) => None,
             _ => {
-                return Err(Failure::new(ExitCode::BadInput, "--cert and --key go together"));
+                return Err(Failure::new(ExitCode::BadInput, "--cert and --key must be given together"));
             }
         };
         let alpn: &[&[u8]] = &[b"h2"];
@@ -179,7 +179,7 @@ impl Connection {
         config.map(Some).map_err(unusable)
     }
 
-    /// Waits for an answer as long as it may take.
+    /// Awaits a response, subject to the request timeout.
     pub(super) async fn answer<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,

@@ -1,4 +1,4 @@
-//! Endpoints: `endpoint health|status|hashkv`.
+//! Endpoint commands: `endpoint health|status|hashkv`.
 
 use std::time::{Duration, Instant};
 
@@ -17,24 +17,24 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Whether each endpoint answers a read that the cluster agrees on
+    /// Check that each endpoint can serve a linearizable read
     Health {
-        /// Of all members, not of the endpoints given
+        /// Use all endpoints from the cluster's member list
         #[arg(long)]
         cluster: bool,
     },
-    /// How each endpoint stands
+    /// Print the status of each endpoint
     Status {
-        /// Of all members, not of the endpoints given
+        /// Use all endpoints from the cluster's member list
         #[arg(long)]
         cluster: bool,
     },
-    /// The hash of all keys on each endpoint
+    /// Print the hash of the key-value store on each endpoint
     Hashkv {
-        /// Of all members, not of the endpoints given
+        /// Use all endpoints from the cluster's member list
         #[arg(long)]
         cluster: bool,
-        /// As of this revision
+        /// Compute the hash at this revision
         #[arg(long, default_value_t = 0, value_name = "N")]
         rev: i64,
     },
@@ -54,7 +54,7 @@ pub(super) async fn run(
     }
 }
 
-/// One connection for each endpoint, or for each member of the cluster.
+/// Returns one connection per endpoint, or per cluster member if `cluster` is set.
 async fn spread(connection: &Connection, cluster: bool) -> Result<Vec<Connection>, Failure> {
     let mut endpoints = connection.endpoints().to_vec();
     if cluster {
@@ -70,7 +70,7 @@ fn name(connection: &Connection) -> &str {
     connection.endpoints().first().map_or("", String::as_str)
 }
 
-/// What came of asking one endpoint.
+/// The result of one endpoint's health check.
 struct Health<'a> {
     endpoint: &'a str,
     took: Duration,
@@ -123,7 +123,7 @@ async fn health(connections: &[Connection], show: Show) -> Result<(), Failure> {
             Err(failure) => Err(failure),
         };
         let error = result.err().map(|failure| failure.message);
-        // A user who may not read the key: the cluster had to agree on that, too.
+        // "Permission denied" also requires consensus, so the endpoint is healthy.
         let error = error.filter(|error| error != ApiError::PERMISSION_DENIED.text());
         Health { endpoint: name(connection), took: begun.elapsed(), error }
     });
@@ -174,7 +174,7 @@ async fn hash(connections: &[Connection], show: Show, revision: i64) -> Result<(
     Ok(())
 }
 
-/// What each endpoint said of how it stands.
+/// The status response of each endpoint.
 struct Statuses<'a>(&'a [(&'a str, StatusResponse)]);
 
 fn status_row((endpoint, status): &(&str, StatusResponse)) -> Vec<String> {
@@ -193,7 +193,7 @@ fn status_row((endpoint, status): &(&str, StatusResponse)) -> Vec<String> {
     ]
 }
 
-/// As etcdctl writes sizes: powers of ten.
+/// Formats a size in decimal units, as etcdctl does.
 #[expect(clippy::cast_precision_loss, reason = "two digits are shown")]
 pub(super) fn size(bytes: i64) -> String {
     let mut value = bytes as f64;

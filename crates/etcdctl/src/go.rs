@@ -1,9 +1,9 @@
-//! Text as Go's programs read and write it: quoted strings, and the words of a line.
+//! Go-compatible string quoting, unquoting and argument splitting.
 
 use std::fmt::Write as _;
 
-/// A quoted string at the beginning of `text`, after blanks, and what is behind it: what `%q` of
-/// `fmt.Sscanf` takes.
+/// Parses a leading quoted string after optional whitespace, like `%q` in `fmt.Sscanf`. Returns the
+/// string and the remaining input.
 pub(super) fn quoted(text: &str) -> Option<(Vec<u8>, &str)> {
     let text = text.trim_start();
     if let Some(text) = text.strip_prefix('`') {
@@ -14,7 +14,7 @@ pub(super) fn quoted(text: &str) -> Option<(Vec<u8>, &str)> {
     Some((unescaped(inner)?, rest))
 }
 
-/// What stands between the quotes that `text` begins with, and what is behind them.
+/// Splits `text` into the contents of its leading double-quoted string and the remaining input.
 fn double_quoted(text: &str) -> Option<(&str, &str)> {
     let text = text.strip_prefix('"')?;
     let mut characters = text.char_indices();
@@ -31,9 +31,10 @@ fn double_quoted(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// The words of a line, as etcdctl takes a request of a transaction apart: quotes keep blanks together,
-/// but only where a word begins. `None` when a quoted one is not what Go writes. All between single
-/// quotes is taken, of which etcdctl 3.5 cuts off as much as there are words.
+/// Splits a transaction request into arguments as etcdctl does: quotes group whitespace, but only
+/// at the start of an argument. Returns `None` if a double-quoted argument is not a valid Go
+/// string. Single-quoted arguments are kept in full, whereas etcdctl 3.5 truncates them based on
+/// the argument count.
 pub(super) fn words(mut line: &str) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     while let Some(first) = line.chars().next() {
@@ -65,7 +66,7 @@ pub(super) fn words(mut line: &str) -> Option<Vec<Vec<u8>>> {
     Some(words)
 }
 
-/// What Go's `strconv.Unquote` makes of the inside of double quotes.
+/// Unescapes the contents of a double-quoted string, like Go's `strconv.Unquote`.
 fn unescaped(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest = text;
@@ -99,7 +100,7 @@ fn unescaped(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Takes a number of so many digits off `text`.
+/// Consumes a number of exactly `digits` digits from `text`.
 fn number(text: &mut &str, digits: usize, base: u32) -> Option<u32> {
     let (number, rest) = text.split_at_checked(digits)?;
     *text = rest;
@@ -107,7 +108,7 @@ fn number(text: &mut &str, digits: usize, base: u32) -> Option<u32> {
     u32::from_str_radix(number, base).ok().filter(|_| is_plain)
 }
 
-/// Bytes as Go's `%q` writes them (`strconv.Quote`).
+/// Quotes bytes like Go's `%q` (`strconv.Quote`).
 pub(super) fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -142,8 +143,8 @@ pub(super) fn quote(bytes: &[u8]) -> String {
     text
 }
 
-/// Whether a character beyond ASCII can be seen. Rust's own quoting knows; it also escapes marks
-/// that begin a text, which therefore do not.
+/// Returns whether a non-ASCII character is printable, according to Rust's `escape_debug`. That
+/// method also escapes a leading combining mark, so a letter is prepended.
 fn is_printable(character: char) -> bool {
     !format!("a{character}").escape_debug().to_string().contains('\\')
 }
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn bytes_are_quoted_as_go_does_it() {
-        // What `fmt.Printf("%q")` prints.
+        // The expected values are the output of `fmt.Printf("%q")`.
         for (bytes, wanted) in [
             (&b"plain ~"[..], r#""plain ~""#),
             (b"a\"b\\c'", r#""a\"b\\c'""#),

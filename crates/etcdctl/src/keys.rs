@@ -1,4 +1,4 @@
-//! Keys: `get`, `put`, `del`, `watch`.
+//! Key-value commands: `get`, `put`, `del` and `watch`.
 
 use std::io::Read as _;
 
@@ -20,31 +20,31 @@ use super::show::Show;
 use super::{hex_number, refused};
 use crate::output;
 
-/// Which keys.
+/// A key or key range.
 #[derive(Debug, clap::Args)]
 pub(super) struct Keys {
-    /// The key, or the first of them
+    /// The key, or the start of the range
     key: String,
 
-    /// The key behind the last
+    /// End of the range (exclusive)
     range_end: Option<String>,
 
-    /// All keys that begin with the key
+    /// Select all keys that have the key as a prefix
     #[arg(long, conflicts_with_all = ["range_end", "from_key"])]
     prefix: bool,
 
-    /// All keys from the key on
+    /// Select all keys greater than or equal to the key
     #[arg(long, conflicts_with = "range_end")]
     from_key: bool,
 }
 
 impl Keys {
-    /// The key as it was given.
+    /// Returns the key as given on the command line.
     pub(super) fn key(&self) -> &str {
         &self.key
     }
 
-    /// Key and end as the API has them.
+    /// Returns the `key` and `range_end` fields for an API request.
     pub(super) fn range(self) -> (Bytes, Bytes) {
         let zero = || Bytes::from_static(b"\0");
         let key = if self.key.is_empty() && (self.prefix || self.from_key) {
@@ -63,7 +63,7 @@ impl Keys {
     }
 }
 
-/// The first key that does not begin with `prefix`.
+/// Returns the smallest key that sorts after every key starting with `prefix`.
 pub(super) fn behind(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -75,17 +75,17 @@ pub(super) fn behind(prefix: &[u8]) -> Bytes {
     Bytes::from_static(b"\0")
 }
 
-/// `get`.
+/// Arguments of `get`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Get {
     #[command(flatten)]
     keys: Keys,
 
-    /// At most so many keys
+    /// Maximum number of keys to return
     #[arg(long, default_value_t = 0, value_name = "N")]
     limit: i64,
 
-    /// As of this revision
+    /// Read at this revision
     #[arg(long, default_value_t = 0, value_name = "N")]
     rev: i64,
 
@@ -93,7 +93,7 @@ pub(super) struct Get {
     #[arg(long)]
     keys_only: bool,
 
-    /// Print only how many there are
+    /// Print only the number of keys
     #[arg(long)]
     count_only: bool,
 
@@ -101,15 +101,15 @@ pub(super) struct Get {
     #[arg(long)]
     print_value_only: bool,
 
-    /// What the member itself knows, without asking the others (s), or what the cluster agrees on (l)
+    /// Read consistency: linearizable (l), or serializable (s), which the member serves locally
     #[arg(long, default_value = "l", value_parser = ["l", "s"], value_name = "l|s")]
     consistency: String,
 
-    /// Order of the keys
+    /// Sort order
     #[arg(long, value_enum, ignore_case = true, value_name = "ORDER")]
     order: Option<Order>,
 
-    /// What they are ordered by
+    /// Field to sort by
     #[arg(long, value_enum, ignore_case = true, value_name = "FIELD")]
     sort_by: Option<Field>,
 }
@@ -130,7 +130,7 @@ enum Field {
 }
 
 impl Get {
-    /// What is asked for.
+    /// Builds the range request.
     pub(super) fn request(self) -> RangeRequest {
         let (key, range_end) = self.keys.range();
         let target = match self.sort_by {
@@ -177,40 +177,40 @@ pub(super) async fn get(connection: &Connection, show: Show, args: Get) -> Resul
     show_range(show, &answer)
 }
 
-/// Prints what was found, for people.
+/// Prints a range response in the simple format.
 pub(super) fn show_range(show: Show, answer: &RangeResponse) -> Result<(), Failure> {
     answer.kvs.iter().try_for_each(|found| show.pair(found))
 }
 
-/// `put`.
+/// Arguments of `put`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Put {
     /// The key
     key: String,
 
-    /// The value; standard input when it is not given
+    /// The value; read from standard input if omitted
     #[arg(allow_hyphen_values = true)]
     value: Option<String>,
 
-    /// The lease that the key hangs on, in hex
+    /// ID of the lease to attach to the key, in hex
     #[arg(long, value_parser = hex_number, value_name = "ID")]
     lease: Option<u64>,
 
-    /// Print what was there before
+    /// Print the previous key-value pair
     #[arg(long)]
     prev_kv: bool,
 
-    /// Keep the value
+    /// Keep the key's current value
     #[arg(long, conflicts_with = "value")]
     ignore_value: bool,
 
-    /// Keep the lease
+    /// Keep the key's current lease
     #[arg(long, conflicts_with = "lease")]
     ignore_lease: bool,
 }
 
 impl Put {
-    /// What is asked for; `read` has the value that was not given.
+    /// Builds the put request, calling `read` for the value if none was given.
     pub(super) fn request(
         self,
         read: impl FnOnce() -> Result<Bytes, Failure>,
@@ -231,13 +231,13 @@ impl Put {
     }
 }
 
-/// All of standard input.
+/// Reads all of standard input.
 fn piped() -> Result<Bytes, Failure> {
     let mut bytes = Vec::new();
     std::io::stdin()
         .lock()
         .read_to_end(&mut bytes)
-        .map_err(|error| Failure::new(ExitCode::BadInput, format!("standard input: {error}")))?;
+        .map_err(|error| Failure::new(ExitCode::BadInput, format!("cannot read standard input: {error}")))?;
     Ok(bytes.into())
 }
 
@@ -251,25 +251,25 @@ pub(super) async fn put(connection: &Connection, show: Show, args: Put) -> Resul
     show_put(show, &answer)
 }
 
-/// Prints that it was put, for people.
+/// Prints a put response in the simple format.
 pub(super) fn show_put(show: Show, answer: &PutResponse) -> Result<(), Failure> {
     output::line("OK")?;
     answer.prev_kv.iter().try_for_each(|before| show.pair(before))
 }
 
-/// `del`.
+/// Arguments of `del`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Del {
     #[command(flatten)]
     keys: Keys,
 
-    /// Print what was there before
+    /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
 }
 
 impl Del {
-    /// What is asked for.
+    /// Builds the delete request.
     pub(super) fn request(self) -> DeleteRangeRequest {
         let (key, range_end) = self.keys.range();
         DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv }
@@ -285,23 +285,23 @@ pub(super) async fn del(connection: &Connection, show: Show, args: Del) -> Resul
     show_deleted(show, &answer)
 }
 
-/// Prints how many went, for people.
+/// Prints a delete response in the simple format.
 pub(super) fn show_deleted(show: Show, answer: &DeleteRangeResponse) -> Result<(), Failure> {
     output::line(&answer.deleted.to_string())?;
     answer.prev_kvs.iter().try_for_each(|before| show.pair(before))
 }
 
-/// `watch`.
+/// Arguments of `watch`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Watch {
     #[command(flatten)]
     keys: Keys,
 
-    /// From this revision on
+    /// Start watching at this revision
     #[arg(long, default_value_t = 0, value_name = "N")]
     rev: i64,
 
-    /// Print what was there before
+    /// Print the previous key-value pair with each event
     #[arg(long)]
     prev_kv: bool,
 }
@@ -317,7 +317,7 @@ pub(super) async fn watch(connection: &Connection, show: Show, args: Watch) -> R
     };
     let (requests, stream) = tokio::sync::mpsc::channel(1);
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let closed = |_| Failure::new(ExitCode::Error, "the watch ended");
+    let closed = |_| Failure::new(ExitCode::Error, "the watch stream was closed");
     requests.send(request).await.map_err(closed)?;
     let mut client = connection.client()?;
     let mut answers = connection.answer(client.watch.watch(ReceiverStream::new(stream))).await?;

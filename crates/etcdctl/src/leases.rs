@@ -1,4 +1,4 @@
-//! Leases: `lease grant|revoke|timetolive|list|keep-alive`.
+//! Lease commands: `lease grant|revoke|timetolive|list|keep-alive`.
 
 use clap::Subcommand;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -18,32 +18,32 @@ use crate::output;
 pub(super) enum Command {
     /// Grant a lease
     Grant {
-        /// How long it lives, in seconds
+        /// Time to live, in seconds
         ttl: i64,
     },
-    /// End a lease; its keys go
+    /// Revoke a lease and delete its keys
     Revoke {
-        /// The lease, in hex
+        /// Lease ID, in hex
         #[arg(value_parser = hex_number)]
         lease: u64,
     },
-    /// Print how long a lease will live
+    /// Print the remaining time to live of a lease
     Timetolive {
-        /// The lease, in hex
+        /// Lease ID, in hex
         #[arg(value_parser = hex_number)]
         lease: u64,
-        /// Print its keys too
+        /// Also print the attached keys
         #[arg(long)]
         keys: bool,
     },
-    /// Print all leases
+    /// List all leases
     List,
-    /// Keep a lease alive until this ends
+    /// Keep a lease alive until interrupted
     KeepAlive {
-        /// The lease, in hex
+        /// Lease ID, in hex
         #[arg(value_parser = hex_number)]
         lease: u64,
-        /// Once, and end
+        /// Renew the lease once and exit
         #[arg(long)]
         once: bool,
     },
@@ -116,7 +116,7 @@ async fn keep_alive(
 ) -> Result<(), Failure> {
     let (requests, stream) = tokio::sync::mpsc::channel(1);
     let request = LeaseKeepAliveRequest { id: lease.cast_signed() };
-    let closed = |_| Failure::new(ExitCode::Error, "the stream ended");
+    let closed = |_| Failure::new(ExitCode::Error, "the keep-alive stream was closed");
     requests.send(request).await.map_err(closed)?;
     let mut client = connection.client()?;
     let answers = client.lease.lease_keep_alive(ReceiverStream::new(stream));

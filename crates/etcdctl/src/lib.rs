@@ -1,5 +1,6 @@
-//! `k3sup-rs etcdctl`, and the binary under the name `etcdctl`: what people do with etcd's client every
-//! day, on hosts that have none. Commands, flags, variables and output are etcdctl's (v3.5).
+//! Implements `k3sup-rs etcdctl`, which also runs when the binary is invoked as `etcdctl`. It
+//! provides the everyday commands of etcd's client on hosts where that is not installed. Commands,
+//! flags, environment variables and output match etcdctl v3.5.
 
 mod answers;
 mod auth;
@@ -36,14 +37,14 @@ Without endpoints, on a server's host and as root, it asks that server. Variable
 flag in capitals: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER,
 ETCDCTL_PASSWORD.";
 
-/// Ask a cluster as etcd's own client does.
+/// Run etcdctl-compatible commands against a cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     connection: Connection,
 
-    /// How to print
+    /// Output format
     #[arg(long, short, global = true, value_enum, default_value_t = Shape::Simple, value_name = "FORMAT")]
     write_out: Shape,
 
@@ -57,44 +58,44 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Print a key, or those from it up to another
+    /// Print a key or a range of keys
     Get(keys::Get),
-    /// Put a value, from standard input when it is not given
+    /// Set the value of a key
     Put(keys::Put),
-    /// Delete a key, or those from it up to another
+    /// Delete a key or a range of keys
     Del(keys::Del),
-    /// Print changes as they come
+    /// Watch a key or a range of keys for changes
     Watch(keys::Watch),
-    /// Read a transaction from standard input, and do it at once or not at all
+    /// Read a transaction from standard input and apply it atomically
     Txn(txn::Txn),
-    /// Forget what was before a revision
+    /// Discard the history before a revision
     Compaction(upkeep::Compaction),
-    /// Leases
+    /// Manage leases
     #[command(subcommand)]
     Lease(leases::Command),
-    /// Members
+    /// Manage cluster members
     #[command(subcommand)]
     Member(members::Command),
-    /// Endpoints: health, status, hash
+    /// Query the health, status or hash of endpoints
     #[command(subcommand)]
     Endpoint(endpoints::Command),
-    /// Whether users must log in
+    /// Manage authentication
     #[command(subcommand)]
     Auth(auth::Command),
-    /// Users
+    /// Manage users
     #[command(subcommand)]
     User(users::Command),
-    /// Roles
+    /// Manage roles
     #[command(subcommand)]
     Role(roles::Command),
-    /// Alarms
+    /// Manage alarms
     #[command(subcommand)]
     Alarm(upkeep::AlarmCommand),
-    /// Give space back on each endpoint
+    /// Defragment the storage of each endpoint
     Defrag,
-    /// Make another member the leader
+    /// Transfer leadership to another member
     MoveLeader(members::MoveLeader),
-    /// Snapshots
+    /// Save, inspect and restore snapshots
     #[command(subcommand)]
     Snapshot(snapshots::Command),
     /// Print the version
@@ -102,13 +103,14 @@ enum Command {
 }
 
 impl Command {
-    /// Whether somebody is asked; else it is about files alone.
+    /// Returns whether the command contacts a server, as opposed to working only on files.
     fn asks(&self) -> bool {
         use snapshots::Command::{Restore, Status};
         !matches!(self, Self::Snapshot(Status { .. } | Restore(_)))
     }
 
-    /// Whether what it prints is there in `shape`; true for what is printed in one form only.
+    /// Returns whether the command supports `shape`. Always true for commands with a fixed output
+    /// format.
     fn has(&self, shape: Shape) -> bool {
         match shape {
             Shape::Simple | Shape::Fields | Shape::Json => true,
@@ -171,13 +173,13 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
 }
 
-/// A refusal of the server, in etcd's words.
+/// Converts a gRPC error to a failure with the server's message.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn refused(status: tonic::Status) -> Failure {
     Failure::new(ExitCode::Error, status.message())
 }
 
-/// A number that etcdctl takes as hex.
+/// Parses a hexadecimal ID, as etcdctl does.
 fn hex_number(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("bad number `{text}`, expected hex"))
 }
@@ -234,7 +236,7 @@ mod tests {
 
     #[tokio::test]
     async fn it_is_refused_before_anything_is_asked() {
-        // Nobody is there to be asked.
+        // Nothing listens on this endpoint.
         let line = ["etcdctl", "--endpoints=127.0.0.1:1", "put", "a", "b", "-w", "table"];
         let failure = run(Program::parse_from(line).args).await.unwrap_err();
         assert_eq!(failure.code, ExitCode::BadInput);

@@ -1,4 +1,4 @@
-//! Members: `member list|add|remove|update|promote`, `move-leader`.
+//! Membership commands: `member list|add|remove|update|promote` and `move-leader`.
 
 use clap::Subcommand;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -14,37 +14,37 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Print the members
+    /// List the members
     List,
-    /// Add a member, and print how to start it
+    /// Add a member and print the environment variables to start it with
     Add {
-        /// Its name
+        /// Member name
         name: String,
-        /// Its peer URLs, comma-separated
+        /// Peer URLs of the member, comma-separated
         #[arg(long, value_delimiter = ',', required = true, value_name = "URL")]
         peer_urls: Vec<String>,
-        /// It is to learn, not to vote
+        /// Add the member as a non-voting learner
         #[arg(long)]
         learner: bool,
     },
     /// Remove a member
     Remove {
-        /// Its number, in hex
+        /// Member ID, in hex
         #[arg(value_parser = hex_number)]
         id: u64,
     },
-    /// Change where a member is reached
+    /// Update the peer URLs of a member
     Update {
-        /// Its number, in hex
+        /// Member ID, in hex
         #[arg(value_parser = hex_number)]
         id: u64,
-        /// Its peer URLs, comma-separated
+        /// New peer URLs of the member, comma-separated
         #[arg(long, value_delimiter = ',', required = true, value_name = "URL")]
         peer_urls: Vec<String>,
     },
-    /// Make a learner a voter
+    /// Promote a learner to a voting member
     Promote {
-        /// Its number, in hex
+        /// Member ID, in hex
         #[arg(value_parser = hex_number)]
         id: u64,
     },
@@ -92,7 +92,7 @@ pub(super) async fn run(
     }
 }
 
-/// Prints what was done to the member `id`.
+/// Prints the result of a change to member `id`.
 fn changed(
     show: Show,
     answer: &impl Answer,
@@ -107,7 +107,7 @@ fn changed(
     output::line(&format!("Member {id:16x} {did} cluster {cluster_id:16x}"))
 }
 
-/// The variables that start the new member.
+/// Returns the environment variables for starting the new member.
 fn how_to_start(name: &str, added: &Member, members: &[Member]) -> String {
     let named = members.iter().flat_map(|member| {
         let name = if member.id == added.id { name } else { member.name.as_str() };
@@ -122,15 +122,15 @@ fn how_to_start(name: &str, added: &Member, members: &[Member]) -> String {
     )
 }
 
-/// `move-leader`.
+/// Arguments of `move-leader`.
 #[derive(Debug, clap::Args)]
 pub(super) struct MoveLeader {
-    /// The member's number, in hex
+    /// ID of the new leader, in hex
     #[arg(value_parser = hex_number)]
     id: u64,
 }
 
-/// Asks the endpoint that leads: only it can hand over.
+/// Sends the request to the leader's endpoint, because only the leader can transfer leadership.
 pub(super) async fn move_leader(connection: &Connection, args: MoveLeader) -> Result<(), Failure> {
     for endpoint in connection.endpoints() {
         let own = connection.at(vec![endpoint.clone()]);

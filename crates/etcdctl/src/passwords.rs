@@ -1,20 +1,20 @@
-//! Passwords that people type: those they know, and new ones.
+//! Prompts for existing and new passwords.
 
 use std::io::{BufRead as _, IsTerminal as _};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 
-/// That of the user in whose name is asked.
+/// Prompts for the password of the authenticating user.
 pub(super) fn known() -> Result<Secret, Failure> {
     on_terminal("--password, --user NAME:PASSWORD, or ETCDCTL_PASSWORD")?;
     let typed = dialoguer::Password::new().with_prompt("Password").allow_empty_password(true);
     typed.interact().map(Secret::new).map_err(|error| not_asked(&error))
 }
 
-/// A new one, typed twice.
+/// Prompts for a new password, with confirmation.
 pub(super) fn new(user: &str) -> Result<Secret, Failure> {
-    on_terminal("--interactive=false, and a line of standard input")?;
+    on_terminal("--interactive=false and a line on standard input")?;
     let typed =
         dialoguer::Password::new().with_prompt(format!("Password of {user}")).with_confirmation(
             format!("Type password of {user} again for confirmation"),
@@ -23,28 +23,29 @@ pub(super) fn new(user: &str) -> Result<Secret, Failure> {
     typed.interact().map(Secret::new).map_err(|error| not_asked(&error))
 }
 
-/// A new one: the first word of standard input's first line.
+/// Reads a new password: the first word on the first line of standard input.
 pub(super) fn piped() -> Result<Secret, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
     let mut line = zeroize::Zeroizing::new(String::new());
     std::io::stdin()
         .lock()
         .read_line(&mut line)
-        .map_err(|error| bad(format!("standard input: {error}")))?;
+        .map_err(|error| bad(format!("cannot read standard input: {error}")))?;
     match line.split_whitespace().next() {
         Some(word) => Ok(word.into()),
         None => Err(bad("empty password".to_owned())
-            .hint("with --interactive=false it is the first line of standard input")),
+            .hint("with --interactive=false, the password is read from the first line of \
+                 standard input")),
     }
 }
 
-/// Nobody can be asked elsewhere; `instead` says what can be done then.
+/// Fails unless standard input is a terminal. `instead` names the alternatives to a prompt.
 fn on_terminal(instead: &str) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return Ok(());
     }
-    let why = "failed to ask password: standard input is no terminal";
-    Err(Failure::new(ExitCode::BadInput, why).hint(format!("give it with {instead}")))
+    let why = "failed to ask password: standard input is not a terminal";
+    Err(Failure::new(ExitCode::BadInput, why).hint(format!("pass the password with {instead}")))
 }
 
 fn not_asked(error: &dialoguer::Error) -> Failure {

@@ -1,5 +1,5 @@
-//! Answers about users and roles, as etcdctl's JSON and fields have them. Those that etcdctl has no
-//! fields for are like the others.
+//! Formats user and role responses like etcdctl's `json` and `fields` output. Responses for which
+//! etcdctl has no `fields` output follow the same pattern.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 use super::answers::{encoded, header, sparse};
 use super::show::{Answer, Fields};
 
-/// Answers that have nothing but their header.
+/// Implements `Answer` for responses that contain only a header.
 macro_rules! bare {
     ($($answer:ty),*) => {$(
         impl Answer for $answer {
@@ -45,7 +45,7 @@ bare!(
     AuthUserRevokeRoleResponse
 );
 
-/// Answers that are a list of names.
+/// Implements `Answer` for responses that contain a list of names.
 macro_rules! names {
     ($($answer:ty, $names:ident, $title:literal;)*) => {$(
         impl Answer for $answer {
@@ -104,7 +104,7 @@ impl Answer for AuthRoleGetResponse {
     fn fields(&self, fields: &mut Fields) {
         fields.header(self.header.as_ref());
         for permission in &self.perm {
-            // As etcdctl prints it, with two blanks.
+            // etcdctl prints two spaces here.
             fields.plain("PermType", format_args!(" {}", permission.perm_type().as_str_name()));
             fields.quoted("Key", &permission.key);
             fields.quoted("RangeEnd", &permission.range_end);

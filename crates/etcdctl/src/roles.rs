@@ -1,4 +1,4 @@
-//! Roles: `role add|delete|get|list|grant-permission|revoke-permission`.
+//! Role commands: `role add|delete|get|list|grant-permission|revoke-permission`.
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
@@ -20,48 +20,48 @@ use crate::output;
 pub(super) enum Command {
     /// Add a role
     Add {
-        /// Its name
+        /// Role name
         role: String,
     },
     /// Delete a role
     Delete {
-        /// Its name
+        /// Role name
         role: String,
     },
-    /// Print what a role allows
+    /// Print the permissions of a role
     Get {
-        /// Its name
+        /// Role name
         role: String,
     },
-    /// Print the roles
+    /// List the roles
     List,
-    /// Let a role read or write keys
+    /// Grant a role access to a key or range
     GrantPermission {
-        /// The role
+        /// Role name
         role: String,
-        /// What it may do
+        /// Type of access
         #[arg(value_enum, ignore_case = true)]
         permission: Kind,
         #[command(flatten)]
         keys: Keys,
     },
-    /// Take keys from a role, as they were granted
+    /// Revoke a role's access to a key or range, specified as it was granted
     RevokePermission {
-        /// The role
+        /// Role name
         role: String,
         #[command(flatten)]
         keys: Keys,
     },
 }
 
-/// What a role may do with keys.
+/// The type of access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Kind {
-    /// Read them
+    /// Read access
     Read,
-    /// Write them
+    /// Write access
     Write,
-    /// Both
+    /// Read and write access
     Readwrite,
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn run(
     }
 }
 
-/// Prints what `role` allows.
+/// Prints the permissions of `role`.
 pub(super) async fn get(
     connection: &Connection,
     client: &mut Client,
@@ -139,13 +139,13 @@ pub(super) async fn get(
     Ok(())
 }
 
-/// Keys as permissions have them: the first one is never the empty one.
+/// Returns the key range for a permission, whose start key is never empty.
 fn granted(keys: Keys) -> (Bytes, Bytes) {
     let (key, end) = keys.range();
     if key.is_empty() { (Bytes::from_static(b"\0"), Bytes::new()) } else { (key, end) }
 }
 
-/// The line of a permission's keys, whatever their bytes are.
+/// Formats a permission's key range as a line of raw bytes.
 fn range(permission: &Permission) -> Vec<u8> {
     let (key, end): (&[u8], &[u8]) = (&permission.key, &permission.range_end);
     let mut line = vec![b"\t".as_slice()];
@@ -161,7 +161,7 @@ fn range(permission: &Permission) -> Vec<u8> {
     line.concat()
 }
 
-/// What is said of keys that were taken from a role.
+/// Returns the confirmation message for a revoked permission.
 fn revoked(role: &str, key: &str, end: &[u8]) -> String {
     match end {
         [] => format!("Permission of key {key} is revoked from role {role}"),

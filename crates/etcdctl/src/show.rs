@@ -1,4 +1,4 @@
-//! How answers are printed: for people, or in one of the forms that programs read.
+//! Prints responses in the simple, human-readable format or in a structured format.
 
 use std::fmt::{Display, Write as _};
 
@@ -11,44 +11,44 @@ use serde_json::Value as Json;
 use super::go;
 use crate::{output, table};
 
-/// How to print.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Shape {
-    /// As etcdctl does by default
+    /// etcdctl's default format
     Simple,
-    /// A line for each field
+    /// One line per field
     Fields,
-    /// JSON in one line
+    /// Single-line JSON
     Json,
-    /// The message of the API, as bytes
+    /// The binary protobuf message
     Protobuf,
-    /// A table, where there is one
+    /// A table, for commands that support it
     Table,
 }
 
-/// Head and rows.
+/// A table's header and rows.
 pub(super) type Table = (Vec<&'static str>, Vec<Vec<String>>);
 
-/// An answer in the forms that programs read.
+/// A response that can be printed in the structured formats.
 pub(super) trait Answer {
-    /// As etcdctl's JSON has it.
+    /// Returns the response in etcdctl's JSON format.
     fn json(&self) -> Json;
 
-    /// Its fields, line by line.
+    /// Writes the response's fields, one per line.
     fn fields(&self, fields: &mut Fields);
 
-    /// The message of the API; `None` when it is none.
+    /// Returns the encoded protobuf message, or `None` if the response is not an API message.
     fn message(&self) -> Option<Vec<u8>> {
         None
     }
 
-    /// Its table; `None` when it has none.
+    /// Returns the response as a table, or `None` if it has no table format.
     fn table(&self) -> Option<Table> {
         None
     }
 }
 
-/// Prints answers.
+/// Prints responses in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Show {
     pub(super) shape: Shape,
@@ -56,7 +56,7 @@ pub(super) struct Show {
 }
 
 impl Show {
-    /// Prints `answer` unless it is for people to read; says whether it did.
+    /// Prints `answer` unless the format is simple. Returns whether it was printed.
     pub(super) fn formal(self, answer: &impl Answer) -> Result<bool, Failure> {
         match self.shape {
             Shape::Simple => return Ok(false),
@@ -78,7 +78,7 @@ impl Show {
         Ok(true)
     }
 
-    /// Prints `answer`; for people the rows of its table, a line each.
+    /// Prints `answer`, or one line per table row in the simple format.
     pub(super) fn rows(self, answer: &impl Answer) -> Result<(), Failure> {
         if self.formal(answer)? {
             return Ok(());
@@ -87,12 +87,12 @@ impl Show {
         rows.iter().try_for_each(|row| output::line(&row.join(", ")))
     }
 
-    /// Prints `answer`; for people `words`.
+    /// Prints `answer`, or `words` in the simple format.
     pub(super) fn words(self, answer: &impl Answer, words: &str) -> Result<(), Failure> {
         if self.formal(answer)? { Ok(()) } else { output::line(words) }
     }
 
-    /// Prints `answer`; for people `names`, a line each.
+    /// Prints `answer`, or one line per name in the simple format.
     pub(super) fn names(self, answer: &impl Answer, names: &[String]) -> Result<(), Failure> {
         if self.formal(answer)? {
             return Ok(());
@@ -100,7 +100,7 @@ impl Show {
         names.iter().try_for_each(|name| output::line(name))
     }
 
-    /// The bytes of a key or value.
+    /// Returns a key or value, hex-escaped if `--hex` is set.
     fn bytes(self, bytes: &[u8]) -> Vec<u8> {
         if self.hex {
             let hex: Vec<String> = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
@@ -109,45 +109,45 @@ impl Show {
         bytes.to_vec()
     }
 
-    /// A line of it.
+    /// Prints a key or value on its own line.
     pub(super) fn line(self, bytes: &[u8]) -> Result<(), Failure> {
         output::write_all(&[self.bytes(bytes), b"\n".to_vec()].concat())
     }
 
-    /// Key and value, a line of each.
+    /// Prints the key and the value on separate lines.
     pub(super) fn pair(self, pair: &KeyValue) -> Result<(), Failure> {
         self.line(&pair.key)?;
         self.line(&pair.value)
     }
 }
 
-/// That an answer is not there in `shape`.
+/// Returns the error for a command that does not support `shape`.
 pub(super) fn unsupported(shape: Shape) -> Failure {
     let name = shape.to_possible_value().map(|value| value.get_name().to_owned());
     let name = name.unwrap_or_default();
     Failure::new(ExitCode::BadInput, format!("{name} not supported as output format"))
 }
 
-/// Lines of `"Name" : value`. As in etcdctl 3.5 `--hex` changes nothing in them.
+/// A buffer of `"Name" : value` lines. As in etcdctl 3.5, `--hex` does not affect them.
 #[derive(Debug, Default)]
 pub(super) struct Fields {
     text: String,
 }
 
 impl Fields {
-    /// A value as it is.
+    /// Writes an unquoted value.
     pub(super) fn plain(&mut self, name: &str, value: impl Display) {
         // Writing into a string does not fail.
         let _ = writeln!(self.text, "\"{name}\" : {value}");
     }
 
-    /// Bytes as Go quotes them.
+    /// Writes a value with Go quoting.
     pub(super) fn quoted(&mut self, name: &str, value: impl AsRef<[u8]>) {
         let value = go::quote(value.as_ref());
         self.plain(name, value);
     }
 
-    /// Names in a line, quoted.
+    /// Writes quoted values on one line.
     pub(super) fn list(&mut self, name: &str, values: &[String]) {
         // Writing into a string does not fail.
         let _ = write!(self.text, "\"{name}\" :");
@@ -157,7 +157,7 @@ impl Fields {
         self.end();
     }
 
-    /// What every answer begins with.
+    /// Writes the response header.
     pub(super) fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
         self.plain("ClusterID", header.cluster_id);
@@ -166,7 +166,7 @@ impl Fields {
         self.plain("RaftTerm", header.raft_term);
     }
 
-    /// A pair, each name with `prefix` before it.
+    /// Writes a key-value pair, prepending `prefix` to each field name.
     pub(super) fn pair(&mut self, prefix: &str, pair: &KeyValue) {
         self.quoted(&format!("{prefix}Key"), &pair.key);
         self.plain(&format!("{prefix}CreateRevision"), pair.create_revision);
@@ -176,7 +176,7 @@ impl Fields {
         self.plain(&format!("{prefix}Lease"), pair.lease);
     }
 
-    /// The line between two things of a list.
+    /// Writes the newline that ends a list item.
     pub(super) fn end(&mut self) {
         self.text.push('\n');
     }

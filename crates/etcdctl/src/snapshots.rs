@@ -1,4 +1,4 @@
-//! Snapshots: `snapshot save|status|restore`, the last two of `etcdutl` too.
+//! Snapshot commands: `snapshot save|status|restore`. `etcdutl` shares the last two.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -23,42 +23,43 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Write the state of the endpoint's member to a file, 0600
+    /// Save a snapshot of the endpoint's member to a file with mode 0600
     Save {
-        /// The file
+        /// Snapshot file
         file: PathBuf,
     },
-    /// Print hash, revision, keys and size of a file of `snapshot save`
+    /// Print the hash, revision, key count and size of a file written by `snapshot save`
     Status {
-        /// The file
+        /// Snapshot file
         file: PathBuf,
     },
-    /// Make the data directory of a member of a new cluster that begins with a snapshot
+    /// Restore a snapshot into the data directory of a member of a new cluster
     ///
-    /// The snapshot is one of `snapshot save`, etcd's or this program's, or of `etcd-snapshot save`, K3s's or
-    /// this program's. Each member of --initial-cluster is restored from the same one, and then started by
-    /// `k3sup-rs etcd` with the same names and URLs. A cluster of servers is restored by `k3sup-rs restore`.
+    /// Accepts files from `snapshot save` (etcd or k3sup-rs) and `etcd-snapshot save` (K3s or
+    /// k3sup-rs). Restore every member of --initial-cluster from the same snapshot, then start each
+    /// with `k3sup-rs etcd`, using the same names and URLs. To restore a cluster of servers, use
+    /// `k3sup-rs restore`.
     Restore(Box<RestoreArgs>),
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreArgs {
-    /// The file
+    /// Snapshot file
     file: PathBuf,
 
-    /// The member's name
+    /// Member name
     #[arg(long, default_value = "default")]
     name: String,
 
-    /// Where its data goes: empty, or not there yet [default: NAME.etcd]
+    /// Data directory, which must be empty or not exist [default: NAME.etcd]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// All members with their peer URLs: NAME=URL,… [default: this one]
+    /// All members and their peer URLs: NAME=URL,… [default: this member only]
     #[arg(long, value_name = "MEMBERS")]
     initial_cluster: Option<String>,
 
-    /// What tells this cluster from others
+    /// Token that distinguishes this cluster from others
     #[arg(long, default_value = "etcd-cluster", value_name = "TOKEN")]
     initial_cluster_token: String,
 
@@ -66,16 +67,17 @@ pub(super) struct RestoreArgs {
     #[arg(long, default_value = "http://localhost:2380", value_name = "URLS")]
     initial_advertise_peer_urls: String,
 
-    /// Take a file without the hash at its end, such as a copy of a data directory's database
+    /// Skip the integrity check; required for a database copied from a data directory, which has no
+    /// hash
     #[arg(long)]
     skip_hash_check: bool,
 
-    /// Let revisions go on so much further than the snapshot's last one
+    /// Increase the snapshot's latest revision by this amount
     #[arg(long, default_value_t = 0, value_name = "NUMBER", requires = "mark_compacted",
         value_parser = clap::value_parser!(i64).range(0..=i64::MAX / 4))]
     bump_revision: Revision,
 
-    /// Compact everything before the last revision, so that watchers begin anew
+    /// Mark all earlier revisions as compacted, so that watchers resynchronize
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
 }
@@ -120,15 +122,15 @@ fn status(show: Show, path: &Path) -> Result<(), Failure> {
     let bad = |why: String| Failure::new(ExitCode::Error, format!("{}: {why}", path.display()));
     let file = content(path).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
     if !database::looks_like_one(&file) {
-        return Err(bad("it is no database of etcd's".to_owned())
-            .hint("files of `etcd-snapshot save` are listed by `k3sup-rs etcd-snapshot ls`"));
+        return Err(bad("not an etcd database".to_owned())
+            .hint("list snapshots from `etcd-snapshot save` with `k3sup-rs etcd-snapshot ls`"));
     }
     let read = || database::status(&file, database::body(&file, HashCheck::IfThere)?);
     let status = read().map_err(|error| bad(chain(&error)))?;
     show.rows(&Looked(status))
 }
 
-/// What was found in a file.
+/// The status of a snapshot file.
 struct Looked(Status);
 
 impl Answer for Looked {

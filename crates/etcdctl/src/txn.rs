@@ -1,4 +1,4 @@
-//! Transactions: `txn`, which reads comparisons and requests line by line.
+//! The `txn` command, which reads comparisons and requests line by line.
 
 use std::ffi::OsString;
 use std::io::BufRead;
@@ -28,11 +28,11 @@ const GRAMMAR: &str = r#"Three parts, each ended by an empty line:
 Example:
   printf 'version("lock") = "0"\n\nput lock mine\n\nget lock\n\n' | k3sup-rs etcdctl txn"#;
 
-/// `txn`.
+/// Arguments of `txn`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = GRAMMAR)]
 pub(super) struct Txn {
-    /// Say which part is expected
+    /// Prompt for each part of the transaction
     #[arg(long, short)]
     interactive: bool,
 }
@@ -51,7 +51,7 @@ pub(super) async fn run(connection: &Connection, show: Show, args: Txn) -> Resul
             Some(Response::ResponseRange(answer)) => keys::show_range(show, answer)?,
             Some(Response::ResponsePut(answer)) => keys::show_put(show, answer)?,
             Some(Response::ResponseDeleteRange(answer)) => keys::show_deleted(show, answer)?,
-            // Not asked for: there is no word for a transaction within one.
+            // Never requested: the input syntax has no nested transactions.
             Some(Response::ResponseTxn(_)) | None => {}
         }
     }
@@ -59,7 +59,7 @@ pub(super) async fn run(connection: &Connection, show: Show, args: Txn) -> Resul
 }
 
 impl Txn {
-    /// Reads the three parts.
+    /// Reads the comparisons, success requests and failure requests.
     fn read(&self, input: &mut impl BufRead) -> Result<TxnRequest, Failure> {
         self.prompt("compares:")?;
         let compare = part(input, comparison)?;
@@ -79,7 +79,7 @@ fn bad(why: String) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }
 
-/// Lines to an empty one.
+/// Parses lines up to the next empty line.
 fn part<T>(
     input: &mut impl BufRead,
     parse: fn(&str) -> Result<T, Failure>,
@@ -87,10 +87,11 @@ fn part<T>(
     let mut found = Vec::new();
     loop {
         let mut line = String::new();
-        input.read_line(&mut line).map_err(|error| bad(format!("standard input: {error}")))?;
+        input.read_line(&mut line).map_err(|error| bad(format!("cannot read standard input: {error}")))?;
         if !line.ends_with('\n') {
             return Err(bad("standard input ended within the transaction".to_owned())
-                .hint("comparisons, requests and other requests each end with an empty line"));
+                .hint("end the comparisons, the success requests and the failure requests each \
+                     with an empty line"));
         }
         match line.trim() {
             "" => return Ok(found),
@@ -99,7 +100,7 @@ fn part<T>(
     }
 }
 
-/// `TARGET("KEY") OPERATOR "VALUE"`.
+/// Parses `TARGET("KEY") OPERATOR "VALUE"`.
 fn comparison(line: &str) -> Result<Compare, Failure> {
     let malformed = || {
         bad(format!("malformed comparison: {line}"))
@@ -151,7 +152,7 @@ enum Operation {
     Del(keys::Del),
 }
 
-/// `get …`, `put …` or `del …`.
+/// Parses `get …`, `put …` or `del …`.
 fn operation(line: &str) -> Result<RequestOp, Failure> {
     let invalid = || bad(format!("invalid txn request: {line}"));
     let words = go::words(line).ok_or_else(invalid)?;
@@ -159,7 +160,7 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
     let request = match Operation::try_parse_from(words).map_err(|_| invalid())? {
         Operation::Get(get) => Request::RequestRange(get.request()),
         Operation::Put(put) => {
-            let no_value = || Err(invalid().hint("a value, or --ignore-value, is missing"));
+            let no_value = || Err(invalid().hint("put requires a value or --ignore-value"));
             Request::RequestPut(put.request(no_value)?)
         }
         Operation::Del(del) => Request::RequestDeleteRange(del.request()),

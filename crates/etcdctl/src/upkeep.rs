@@ -1,4 +1,4 @@
-//! Keeping a cluster: `alarm`, `compaction`, `defrag`.
+//! Maintenance commands: `alarm`, `compaction` and `defrag`.
 
 use clap::Subcommand;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -11,13 +11,13 @@ use super::connection::Connection;
 use super::show::Show;
 use crate::output;
 
-/// `compaction`.
+/// Arguments of `compaction`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Compaction {
-    /// What was before this revision goes
+    /// Discard the history before this revision
     revision: i64,
 
-    /// Return when it is gone from the disk too
+    /// Wait until the old revisions are removed from disk
     #[arg(long)]
     physical: bool,
 }
@@ -31,9 +31,9 @@ pub(super) async fn compaction(connection: &Connection, args: Compaction) -> Res
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AlarmCommand {
-    /// Print the alarms that stand
+    /// List the active alarms
     List,
-    /// Lift all alarms
+    /// Disarm all alarms
     Disarm,
 }
 
@@ -61,7 +61,7 @@ pub(super) async fn alarm(
     Ok(())
 }
 
-/// `defrag`, on one endpoint after the other: it takes a member's time.
+/// Defragments the endpoints one at a time, because defragmentation keeps a member busy.
 pub(super) async fn defrag(connection: &Connection) -> Result<(), Failure> {
     let mut failed = false;
     for endpoint in connection.endpoints() {
@@ -79,7 +79,7 @@ pub(super) async fn defrag(connection: &Connection) -> Result<(), Failure> {
         }
     }
     if failed {
-        Err(Failure::new(ExitCode::Error, "not every member was defragmented"))
+        Err(Failure::new(ExitCode::Error, "failed to defragment one or more members"))
     } else {
         Ok(())
     }

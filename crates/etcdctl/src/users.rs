@@ -1,4 +1,4 @@
-//! Users: `user add|delete|get|list|passwd|grant-role|revoke-role`.
+//! User commands: `user add|delete|get|list|passwd|grant-role|revoke-role`.
 
 use clap::{ArgAction, Subcommand};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -20,46 +20,46 @@ pub(super) enum Command {
     Add(Add),
     /// Delete a user
     Delete {
-        /// Its name
+        /// User name
         name: String,
     },
     /// Print the roles of a user
     Get {
-        /// Its name
+        /// User name
         name: String,
-        /// Print what its roles allow, too
+        /// Also print the permissions of each role
         #[arg(long)]
         detail: bool,
     },
-    /// Print the users
+    /// List the users
     List,
     /// Change the password of a user
     Passwd {
-        /// Its name
+        /// User name
         name: String,
         #[command(flatten)]
         asked: Asked,
     },
-    /// Give a role to a user
+    /// Grant a role to a user
     GrantRole {
-        /// The user
+        /// User name
         name: String,
-        /// The role
+        /// Role name
         role: String,
     },
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole {
-        /// The user
+        /// User name
         name: String,
-        /// The role
+        /// Role name
         role: String,
     },
 }
 
-/// Where a new password comes from.
+/// The source of a new password.
 #[derive(Debug, clap::Args)]
 pub(super) struct Asked {
-    /// Ask for the password on the terminal; with =false it is a line of standard input
+    /// Prompt for the password; with =false, read it from a line of standard input
     #[arg(
         long,
         action = ArgAction::Set,
@@ -73,33 +73,33 @@ pub(super) struct Asked {
 }
 
 impl Asked {
-    /// The password.
+    /// Reads the new password.
     fn password(&self, user: &str) -> Result<Secret, Failure> {
         if self.interactive { passwords::new(user) } else { passwords::piped() }
     }
 }
 
-/// `user add`.
+/// Arguments of `user add`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Add {
-    /// Its name, or name and password, which others on this host can see then
+    /// User name, optionally with the password, which is then visible to other users of this host
     #[arg(value_name = "NAME[:PASSWORD]")]
     name: Secret,
 
     #[command(flatten)]
     asked: Asked,
 
-    /// The password, which others on this host can see then
+    /// Password of the new user; visible to other users of this host
     #[arg(long, value_name = "PASSWORD")]
     new_user_password: Option<Secret>,
 
-    /// It has no password: a certificate must name it
+    /// Create the user without a password, for certificate authentication only
     #[arg(long)]
     no_password: bool,
 }
 
 impl Add {
-    /// Asks for what was not given.
+    /// Builds the request, prompting for the password if none was given.
     fn request(self) -> Result<AuthUserAddRequest, Failure> {
         let given = self.name.expose();
         let whole = |password: Secret| (given.to_owned(), password);

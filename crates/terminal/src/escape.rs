@@ -1,5 +1,5 @@
-//! Text on its way to a terminal. Any part of it may come from a host, and must not move the cursor,
-//! set the clipboard or make one line look like another.
+//! Escapes text for the terminal. Any part of the text may come from a remote host, and must not
+//! move the cursor, set the clipboard or spoof another line.
 
 use std::fmt::Write as _;
 
@@ -14,14 +14,15 @@ const STYLES: [&str; 7] = [
     "\u{1b}[94m",
 ];
 
-/// Whether `character` controls a terminal or the direction of text. Line feeds and tabs do not count.
+/// Returns whether `character` controls the terminal or the text direction. Line feeds and tabs do
+/// not count.
 pub fn is_control(character: char) -> bool {
     (character.is_control() && !matches!(character, '\n' | '\t'))
         || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Returns `text` with control characters written as `\u001b`, which keeps the meaning of JSON. With
-/// `colour`, the program's own styles stay.
+/// Returns `text` with control characters escaped like `\u001b`, which leaves JSON equivalent. With
+/// `colour`, the program's own style sequences are preserved.
 pub fn printable(text: &str, colour: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for (at, character) in text.char_indices() {

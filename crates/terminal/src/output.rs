@@ -1,6 +1,6 @@
-//! The only place that writes to standard output and standard error for the commands.
+//! The single place where commands write to standard output and standard error.
 //!
-//! A reader that goes away (`| head`) ends the program quietly.
+//! A closed pipe (`| head`) ends the program quietly.
 
 use std::io::{IsTerminal, Write};
 use std::sync::LazyLock;
@@ -11,18 +11,19 @@ use serde::Serialize;
 
 use crate::escape::printable;
 
-/// Prints text to standard output, with a line end. Control characters are escaped.
+/// Prints a line to standard output. Control characters are escaped.
 pub fn line(text: &str) -> Result<(), Failure> {
     let text = printable(text, paints(&std::io::stdout()));
     write_all(text.as_bytes()).and_then(|()| write_all(b"\n"))
 }
 
-/// Writes bytes to standard output as they are: for files and raw values, never for a host's messages.
+/// Writes unescaped bytes to standard output. Use this for files and raw values, never for messages
+/// from a host.
 pub fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        // Nobody reads any more: not an error, but nothing more to do either.
+        // The reader closed the pipe: stop, but report no error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {
             Err(Failure::new(ExitCode::Ok, ""))
         }
@@ -33,19 +34,19 @@ pub fn write_all(bytes: &[u8]) -> Result<(), Failure> {
 /// Prints a value as indented JSON.
 pub fn json<T: Serialize>(value: &T) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value)
-        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot show as JSON: {error}")))?;
+        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot serialize the output as JSON: {error}")))?;
     line(&text)
 }
 
-/// What moves on the terminal while something goes on. All else is written above it.
+/// Returns the shared progress display. All other output is written above it.
 pub fn moving() -> &'static MultiProgress {
     static MOVING: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
     &MOVING
 }
 
-/// Runs `ask`, which asks a person something, while nothing moves.
+/// Runs the prompt `ask` with the progress display hidden.
 pub fn at_rest<T>(ask: impl FnOnce() -> T) -> T {
-    // Nothing is on the terminal where this fails.
+    // If this fails, there is nothing on the terminal to clear.
     let _ = moving().clear();
     moving().set_draw_target(ProgressDrawTarget::hidden());
     let answer = ask();
@@ -53,7 +54,7 @@ pub fn at_rest<T>(ask: impl FnOnce() -> T) -> T {
     answer
 }
 
-/// Prints an error text to standard error. Control characters are escaped.
+/// Prints an error message to standard error. Control characters are escaped.
 pub fn error(text: &str) {
     let text = printable(text, false);
     let painted = if paints(&std::io::stderr()) {
@@ -62,17 +63,17 @@ pub fn error(text: &str) {
     } else {
         text
     };
-    // Where standard error is gone there is nobody left to tell.
+    // A failure to write to standard error cannot be reported.
     let _ = moving().suspend(|| writeln!(std::io::stderr().lock(), "{painted}"));
 }
 
-/// Columns and rows of the terminal that standard output is, if it is one.
+/// Returns the columns and rows of standard output, if it is a terminal.
 pub fn size() -> Option<(usize, usize)> {
     let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
     (size.ws_col > 0).then_some((size.ws_col.into(), size.ws_row.into()))
 }
 
-/// Whether colour belongs on this stream: a terminal, and `NO_COLOR` is not set
+/// Returns whether to use colour: `stream` is a terminal and `NO_COLOR` is not set
 /// (<https://no-color.org>).
 pub fn paints(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())

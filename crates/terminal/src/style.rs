@@ -1,9 +1,9 @@
-//! Colours by meaning. Off, every text stays as it is.
+//! Semantic colours for terminal output. With colour disabled, text is left unchanged.
 
-/// What a text means.
+/// The meaning of a piece of text, which selects its colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Paint {
-    /// All well: green.
+    /// Success: green.
     Ok,
     /// Changed, or a warning: yellow.
     Changed,
@@ -11,24 +11,24 @@ pub enum Paint {
     Failed,
     /// Skipped: cyan.
     Skipped,
-    /// To be noticed: bright blue.
+    /// A notice: bright blue.
     Notice,
 }
 
-/// Whether colours are on.
+/// Applies colours and bold type, if enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Style {
-    /// They are.
+    /// Whether colour is enabled.
     pub colour: bool,
 }
 
 impl Style {
-    /// A heading: bold, in the terminal's own colour.
+    /// Formats a heading: bold, in the terminal's default colour.
     pub fn strong(self, text: &str) -> String {
         if self.colour { format!("\u{1b}[1m{text}\u{1b}[0m") } else { text.to_owned() }
     }
 
-    /// The text in the colour of its meaning.
+    /// Returns `text` in the colour of `paint`.
     pub fn paint(self, paint: Paint, text: &str) -> String {
         if !self.colour {
             return text.to_owned();

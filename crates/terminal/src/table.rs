@@ -9,12 +9,12 @@ use k3sup_rs_core::error::Failure;
 use crate::escape::printable;
 use crate::output::line;
 
-/// A table in the look of `kubectl`: no borders, two spaces between columns.
+/// Creates a `kubectl`-style table: no borders, and spaces between columns.
 pub fn table<const N: usize>(header: [&str; N]) -> Table {
     table_of(&header)
 }
 
-/// The same with any number of columns.
+/// Creates a `kubectl`-style table with a variable number of columns.
 pub fn table_of(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -22,7 +22,7 @@ pub fn table_of(header: &[&str]) -> Table {
     table
 }
 
-/// What etcdctl's tables look like (`etcdctl/ctlv3/command/printer_table.go`).
+/// The style of etcdctl's tables (`etcdctl/ctlv3/command/printer_table.go`).
 const BOXED: TableStyle = TableStyle::new()
     .top_border(LineStyle::new('+', '-', '+', '+'))
     .header_lines(ContentLineStyle::new('|', '|', '|'))
@@ -30,13 +30,13 @@ const BOXED: TableStyle = TableStyle::new()
     .content_lines(ContentLineStyle::new('|', '|', '|'))
     .bottom_border(LineStyle::new('+', '-', '+', '+'));
 
-/// A table with lines around it, as etcdctl prints it.
+/// Prints a table with borders, as etcdctl does.
 pub fn boxed(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
     let aligned = |text: &str, alignment| Cell::new(text).set_alignment(alignment);
     let row = |row: Vec<String>| {
         row.into_iter().map(|text| aligned(&text, CellAlignment::Right)).collect::<Vec<_>>()
     };
-    // A title that cannot be in the middle is left of it.
+    // A title that cannot be centred exactly is shifted left.
     let title = |(at, title): (usize, &&str)| {
         let width =
             rows.iter().filter_map(|row| row.get(at)).map(|text| text.chars().count()).max();
@@ -53,7 +53,7 @@ pub fn boxed(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
     line(&table.to_string())
 }
 
-/// A table's text without the blanks that pad the first column and the line ends.
+/// Renders a table without leading padding or trailing whitespace.
 pub fn render(table: &mut Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 3));

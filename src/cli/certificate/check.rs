@@ -1,4 +1,4 @@
-//! `certificate check`: one table over all nodes.
+//! `certificate check`: lists the certificates of all nodes in one table.
 
 use clap::ValueEnum;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -11,21 +11,21 @@ use crate::ops::certificate::{self, CertificateListing};
 use crate::ops::journal::now_unix_s;
 use crate::report::certificates::{Row, row, text};
 
-/// How to show certificates: K3s's four.
+/// The four output formats that K3s supports for certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Shape {
     /// A table.
     #[default]
     Text,
-    /// The same.
+    /// Same as `text`.
     Table,
     /// JSON.
     Json,
-    /// YAML (JSON is YAML).
+    /// JSON, which is valid YAML.
     Yaml,
 }
 
-/// Whose certificates.
+/// Arguments of `certificate check`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -35,13 +35,13 @@ Examples:
 
 STATE is OK, WARNING (fewer than 120 days left) or EXPIRED. Ends with 1 when one is expired, with 4 when a host cannot be reached.")]
 pub struct Check {
-    /// Which cluster
+    /// Cluster options
     #[command(flatten)]
     target: Target,
-    /// How to show them
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Shape,
-    /// This host's node
+    /// Local node options
     #[command(flatten)]
     node: Here,
 }
@@ -65,7 +65,7 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
     if !unreachable.is_empty() {
         let reasons: Vec<_> =
             unreachable.iter().map(|(host, why)| format!("{host}: {why}")).collect();
-        let message = format!("not all hosts answer\n{}", reasons.join("\n"));
+        let message = format!("some hosts are unreachable\n{}", reasons.join("\n"));
         return Err(Failure::new(ExitCode::Unreachable, message));
     }
     let expired: Vec<String> = rows.iter().filter_map(Row::expired_name).collect();
@@ -74,5 +74,5 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
     }
     let message = format!("expired: {}", expired.join(", "));
     Err(Failure::new(ExitCode::Error, message)
-        .hint("k3sup-rs certificate rotate makes new ones; a node that is started does so too"))
+        .hint("renew them with k3sup-rs certificate rotate; a node also renews them when it starts"))
 }

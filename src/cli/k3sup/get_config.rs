@@ -1,4 +1,4 @@
-//! `k3sup-rs get-config`: the kubeconfig of a K3s server.
+//! `k3sup-rs get-config`: fetches the kubeconfig of a K3s server.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::login::Login;
 use super::save::Save;
 use crate::cli::ask::Passwords;
 
-/// Which server, and where to put it.
+/// Arguments of `get-config`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -25,7 +25,7 @@ pub struct Args {
     passwords: Passwords,
 }
 
-/// Fetches and writes.
+/// Fetches the kubeconfig and saves it.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let inventory = args.login.alone()?.inventory(&[])?;
     let reach = Reach::new(&inventory, &args.passwords.ask()?, false, Arc::new(|_, _| {}));

@@ -1,4 +1,4 @@
-//! `k3sup-rs install`: K3s on one server, and its kubeconfig.
+//! `k3sup-rs install`: installs K3s on one server and fetches its kubeconfig.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{K3sArgs, Typed, up};
 use crate::cli::ask::Passwords;
 use crate::ops::adopt;
 
-/// Which host, and which K3s.
+/// Arguments of `install`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -35,23 +35,23 @@ pub struct Args {
     /// Only fetch the kubeconfig
     #[arg(long)]
     skip_install: bool,
-    /// With embedded etcd, which every new cluster has here
+    /// Use embedded etcd (already the default for new clusters)
     #[arg(long)]
     cluster: bool,
-    /// Connection string of an external datastore instead
+    /// Connection string of an external datastore to use instead of embedded etcd
     #[arg(long, value_name = "URL", requires = "token", conflicts_with = "cluster")]
     datastore: Option<String>,
-    /// The token that all nodes join with [default: made by the first run]
+    /// Token that nodes join with [default: generated on the first run]
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
-    /// Encrypt the pods' network with IPsec
+    /// Encrypt the pod network with IPsec
     #[arg(long)]
     ipsec: bool,
     #[command(flatten)]
     passwords: Passwords,
 }
 
-/// Installs, unless that is not wanted, and fetches.
+/// Installs K3s, unless `--skip-install` is set, and fetches the kubeconfig.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let asked = args.passwords.ask()?;
     let alone = args.login.alone()?.inventory(&args.k3s.extra_vars)?;
@@ -61,12 +61,12 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
     let facts = args.login.session(&alone, &asked).await?.1;
     let address = args.login.address()?.to_owned();
-    // What is there already keeps its settings, its token and its nodes.
+    // An existing cluster keeps its settings, token and nodes.
     let found = match facts.k3s.as_slice() {
         [] => None,
         installed => match adopt::find_cluster(args.login.vars()?, &asked).await {
             Ok(found) => Some(found),
-            // An earlier run of this verb ended half way.
+            // An earlier `install` was interrupted.
             Err(_) if installed.iter().all(|k3s| k3s.is_own) => None,
             Err(failure) => return Err(failure),
         },
@@ -79,7 +79,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let mut inventory = typed.inventory(&args.k3s.extra_vars)?;
     inventory.token = token.or_else(|| args.token.as_deref().map(Secret::new));
     if inventory.host(&host).is_none() {
-        return Err(Failure::new(ExitCode::Error, format!("{host} is not among the nodes")));
+        return Err(Failure::new(ExitCode::Error, format!("{host} is not a node of the cluster")));
     }
     let run = args.k3s.run(&args.login, &host)?;
     let reach = up(&run, inventory.clone(), asked).await?;
@@ -87,7 +87,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 }
 
 impl Args {
-    /// What is said on the command line, in the inventory's words.
+    /// Applies the command-line options to the inventory.
     fn describe(&self, typed: &mut Typed, address: &str) {
         typed.without_version();
         let mut vars = self.k3s.source();

@@ -1,4 +1,4 @@
-//! `k3sup-rs join`: one more agent or server for a K3s cluster.
+//! `k3sup-rs join`: adds an agent or server to a K3s cluster.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::cli::output;
 use crate::ops::inventory_source::address_and_port;
 use crate::ops::{adopt, cluster_state};
 
-/// Which host joins, and whom.
+/// Arguments of `join`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,7 @@ pub struct Args {
     login: Login,
     #[command(flatten)]
     k3s: K3sArgs,
-    /// Address of a server of the cluster
+    /// IP address of an existing server
     #[arg(
         long,
         value_name = "IP",
@@ -35,41 +35,42 @@ pub struct Args {
         required_unless_present = "server_host"
     )]
     server_ip: Option<String>,
-    /// Name of a server of the cluster
+    /// Hostname of an existing server
     #[arg(long, value_name = "NAME")]
     server_host: Option<String>,
-    /// Where the new node reaches the cluster, if not at that server: `https://api.example.com:6443`
+    /// URL at which the new node reaches the cluster, if not that server's, such as
+    /// `https://api.example.com:6443`
     #[arg(long, value_name = "URL")]
     server_url: Option<String>,
     /// User to log in as on the server [default: --user]
     #[arg(long, value_name = "USER")]
     server_user: Option<String>,
-    /// Port of SSH on the server [default: --ssh-port]
+    /// SSH port of the server [default: --ssh-port]
     #[arg(long, value_name = "PORT")]
     server_ssh_port: Option<u16>,
-    /// Join as a server, not as an agent
+    /// Join as a server instead of an agent
     #[arg(long)]
     server: bool,
     /// Token to join with [default: the server's]
     #[arg(long, value_name = "TOKEN", conflicts_with = "node_token_path")]
     node_token: Option<String>,
-    /// File with the token to join with
+    /// File containing the token to join with
     #[arg(long, value_name = "FILE")]
     node_token_path: Option<PathBuf>,
-    /// Where the server's data is; it is found by itself
+    /// Ignored: the server's data directory is detected automatically
     #[arg(long, value_name = "DIR", hide = true)]
     server_data_dir: Option<PathBuf>,
     #[command(flatten)]
     passwords: Passwords,
 }
 
-/// Asks the server for its cluster, and adds the host.
+/// Reads the cluster's configuration from the server and adds the host.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let asked = args.passwords.ask()?;
     let server = args.server_login()?;
     let found = adopt::find_cluster(server.vars()?, &asked).await?;
     let address = args.login.address()?.to_owned();
-    // The hosts chose these values, and an inventory's strings are templates.
+    // These values come from the hosts, so they must not be evaluated as templates.
     let mut typed = Typed { tree: with_templates_disabled(found.inventory) };
     let host = known(&typed.tree, &address).unwrap_or_else(|| host_name(&address));
     args.describe(&mut typed, &host)?;
@@ -78,7 +79,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     up(&args.k3s.run(&args.login, &host)?, inventory, asked).await?;
     let kind = if args.server { "a server" } else { "an agent" };
     output::line(&format!(
-        "\n{address} is {kind} of the cluster of {} now. To see all of it:\n  k3sup-rs adopt {}\n  k3sup-rs nodes",
+        "\n{address} is now {kind} in the cluster of {}. To see the whole cluster:\n  \
+             k3sup-rs adopt {}\n  k3sup-rs nodes",
         server.address()?,
         server.for_adopt()?
     ))
@@ -88,7 +90,7 @@ impl Args {
     fn server_login(&self) -> Result<Login, Failure> {
         let address = self.server_host.as_deref().or(self.server_ip.as_deref());
         let address =
-            address.ok_or_else(|| bad("which cluster? Give --server-ip or --server-host"))?;
+            address.ok_or_else(|| bad("no server specified: pass --server-ip or --server-host"))?;
         Ok(Login {
             user: self.server_user.clone().unwrap_or_else(|| self.login.user.clone()),
             ssh_port: self.server_ssh_port.unwrap_or(self.login.ssh_port),
@@ -112,11 +114,12 @@ impl Args {
         }
     }
 
-    /// Puts the new host into the inventory of the cluster.
+    /// Adds the new host to the cluster's inventory.
     fn describe(&self, typed: &mut Typed, host: &str) -> Result<(), Failure> {
         let group = if self.server { "servers" } else { "agents" };
         let mut vars = self.login.vars()?;
-        // What is said of this node is its own; all else is as on the others of its kind.
+        // Command-line options apply to this node only. It inherits all other settings from its
+        // group.
         let own = self.k3s.config();
         if !own.is_empty() {
             let mut config: Map<String, Json> = typed
@@ -133,7 +136,7 @@ impl Args {
         vars.extend(self.k3s.source());
         if let Some(url) = &self.server_url {
             let wrong =
-                || bad(format!("--server-url {url}: write it like https://api.example.com:6443"));
+                || bad(format!("invalid --server-url {url}: expected a URL like https://api.example.com:6443"));
             let place = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
             let (name, port) = address_and_port(place).ok_or_else(wrong)?;
             vars.insert("api_endpoint".to_owned(), name.into());
@@ -144,7 +147,7 @@ impl Args {
     }
 }
 
-/// The node that is reached at `address`, if it is in the cluster already.
+/// Returns the name of the node at `address`, if it is already in the cluster.
 fn known(tree: &Json, address: &str) -> Option<String> {
     let groups = tree.pointer("/all/children")?.as_object()?;
     let mut hosts = groups.values().filter_map(|group| group.get("hosts")?.as_object()).flatten();

@@ -1,4 +1,4 @@
-//! How k3sup's verbs reach a host.
+//! Connection options of the k3sup-compatible commands.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use serde_json::{Map, Value as Json};
 use super::Typed;
 use crate::ops::server;
 
-/// This machine.
+/// The address of the control node.
 const HERE: &str = "127.0.0.1";
 
-/// A host, and how to log in.
+/// A host and its login options.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Login {
-    /// Address of the host
+    /// IP address of the host
     #[arg(long, value_name = "IP", conflicts_with = "host")]
     pub(super) ip: Option<String>,
-    /// Name of the host
+    /// Hostname of the host
     #[arg(long, value_name = "NAME")]
     pub(super) host: Option<String>,
-    /// This machine, without SSH
+    /// Target the local machine, without SSH
     #[arg(long, conflicts_with_all = ["ip", "host"])]
     pub(super) local: bool,
     /// User to log in as
     #[arg(long, default_value = "root")]
     pub(super) user: String,
-    /// Private key to log in with [default: what ssh would take]
+    /// Private key to log in with [default: the keys that ssh would use]
     #[arg(long, value_name = "FILE")]
     pub(super) ssh_key: Option<PathBuf>,
-    /// Port of SSH
+    /// SSH port
     #[arg(long, default_value_t = 22, value_name = "PORT")]
     pub(super) ssh_port: u16,
     /// Become root with sudo
@@ -43,22 +43,22 @@ pub(super) struct Login {
 }
 
 impl Login {
-    /// Where the host is.
+    /// Returns the host's address.
     pub(super) fn address(&self) -> Result<&str, Failure> {
         if self.local {
             return Ok(HERE);
         }
         self.host.as_deref().or(self.ip.as_deref()).ok_or_else(|| {
-            Failure::new(ExitCode::BadInput, "which host? Give --ip, --host or --local")
+            Failure::new(ExitCode::BadInput, "no host specified: pass --ip, --host or --local")
         })
     }
 
-    /// The host as a person would write it.
+    /// Returns the host as `user@address`.
     pub(super) fn shown(&self) -> Result<String, Failure> {
         Ok(format!("{}@{}", self.user, self.address()?))
     }
 
-    /// What `adopt` is given for the same host.
+    /// Returns the `adopt` arguments for this host.
     pub(super) fn for_adopt(&self) -> Result<String, Failure> {
         let port =
             if self.ssh_port == 22 { String::new() } else { format!(" -p {}", self.ssh_port) };
@@ -66,12 +66,12 @@ impl Login {
         Ok(format!("{}{port}{}", self.shown()?, key.unwrap_or_default()))
     }
 
-    /// Another host that is reached in the same way.
+    /// Returns the same login options for another host.
     pub(super) fn at(&self, address: &str) -> Self {
         Self { ip: None, host: Some(address.to_owned()), local: false, ..self.clone() }
     }
 
-    /// The same as variables of an inventory.
+    /// Returns the login options as inventory variables.
     pub(super) fn vars(&self) -> Result<Map<String, Json>, Failure> {
         let key = self.ssh_key.as_deref().map(|path| {
             let home = etcetera::home_dir().unwrap_or_default();
@@ -98,7 +98,7 @@ impl Login {
         Ok(vars)
     }
 
-    /// A cluster of which only this server is known.
+    /// Returns an inventory that contains only this server.
     pub(super) fn alone(&self) -> Result<Typed, Failure> {
         let address = self.address()?;
         let mut typed = Typed::new(&label(address));
@@ -106,14 +106,14 @@ impl Login {
         Ok(typed)
     }
 
-    /// A session on the host of an inventory that has only this one, and the host's facts.
+    /// Opens a session to the only host of `inventory` and gathers its facts.
     pub(super) async fn session(
         &self,
         inventory: &Inventory,
         asked: &Asked,
     ) -> Result<(Box<dyn Session>, Facts), Failure> {
         let host =
-            inventory.hosts.first().ok_or_else(|| Failure::new(ExitCode::Error, "no host"))?;
+            inventory.hosts.first().ok_or_else(|| Failure::new(ExitCode::Error, "the inventory has no hosts"))?;
         let reach = Reach::new(inventory, asked, false, Arc::new(|_, _| {}));
         let mut session = server::session(&reach, host).await?;
         let facts = server::facts(session.as_mut()).await;
@@ -123,17 +123,17 @@ impl Login {
     }
 }
 
-/// What the inventory calls a host; an address of IPv6 is no name.
+/// Returns the inventory name for a host, replacing the colons of an IPv6 address.
 pub(super) fn host_name(address: &str) -> String {
     address.replace(':', "-")
 }
 
-/// A cluster's name for what is kept of it here.
+/// Derives the cluster name under which local state is stored.
 fn label(address: &str) -> String {
     address.to_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
 }
 
-/// `path` as it is typed in a shell.
+/// Quotes `path` for a shell.
 pub(super) fn quoted(path: &Path) -> String {
     shell_words::quote(&path.to_string_lossy()).into_owned()
 }

@@ -1,5 +1,5 @@
-//! The verbs and flags of k3sup, for hands that know them: each makes an inventory of what is typed and does what the
-//! verbs with an inventory do.
+//! The k3sup-compatible commands. Each builds an inventory from its flags and runs the
+//! corresponding inventory-based operation.
 
 pub mod get_config;
 pub mod install;
@@ -23,41 +23,41 @@ use super::playbook::RunArgs;
 use crate::ops::playbook_run::{PlaybookRun, Purpose};
 use crate::ops::{self, inventory_source};
 
-/// Settings of K3s and where it comes from, as k3sup's flags have them.
+/// The k3sup flags that select and configure K3s.
 #[derive(Clone, Debug, clap::Args)]
 pub struct K3sArgs {
-    /// Version of K3s, such as v1.36.3+k3s1
+    /// K3s version, such as v1.36.3+k3s1
     #[arg(long, value_name = "VERSION")]
     k3s_version: Option<String>,
-    /// Channel that a new cluster's version comes from: stable, latest, v1.36 [default: stable]
+    /// Release channel for a new cluster: stable, latest, v1.36 [default: stable]
     #[arg(long, value_name = "CHANNEL", conflicts_with = "k3s_version")]
     k3s_channel: Option<String>,
-    /// More arguments of K3s, in quotes: '--disable traefik --node-label zone=a'
+    /// Extra K3s arguments, in quotes: '--disable traefik --node-label zone=a'
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
     k3s_extra_args: Option<String>,
-    /// Another address or name of the API, for its certificate
+    /// Additional address or hostname for the API server's certificate
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     tls_san: Vec<String>,
-    /// Without K3s's own load balancer and Traefik
+    /// Disable K3s's service load balancer and Traefik
     #[arg(long)]
     no_extras: bool,
-    /// More variables of the inventory: name=value, a mapping, or @file
+    /// Extra inventory variables: name=value, a mapping, or @file
     #[arg(long, short, value_name = "VARS")]
     extra_vars: Vec<String>,
-    /// Show all that is done
+    /// Show every task that is run
     #[arg(long)]
     print_command: bool,
 }
 
 impl K3sArgs {
-    /// Variables that say where K3s comes from.
+    /// Returns the variables that select the K3s release.
     fn source(&self) -> Map<String, Json> {
         let said = [("k3s_version", &self.k3s_version), ("k3s_channel", &self.k3s_channel)];
         let said = said.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
         said.map(|(name, value)| (name.to_owned(), value.into())).collect()
     }
 
-    /// Settings of K3s.
+    /// Returns the K3s configuration.
     fn config(&self) -> Map<String, Json> {
         let mut config = of_arguments(self.k3s_extra_args.as_deref().unwrap_or_default());
         if self.no_extras {
@@ -69,7 +69,7 @@ impl K3sArgs {
         config
     }
 
-    /// Arguments of a run on one of the inventory's hosts.
+    /// Returns the arguments for a run limited to `host`.
     fn run(&self, login: &Login, host: &str) -> Result<RunArgs, Failure> {
         Ok(RunArgs {
             inventory: login.shown()?.into(),
@@ -82,20 +82,20 @@ impl K3sArgs {
     }
 }
 
-/// A cluster that no file describes.
+/// An inventory built from command-line flags rather than a file.
 struct Typed {
-    /// All that an inventory's file would say.
+    /// The inventory document.
     tree: Json,
 }
 
 impl Typed {
-    /// A new cluster with nothing in it.
+    /// Creates an inventory without hosts.
     fn new(name: &str) -> Self {
         let vars = json!({ "distribution": "k3s", "cluster_name": name });
         Self { tree: json!({ "all": { "vars": vars, "children": {} } }) }
     }
 
-    /// The mapping at `path`, made where it is not there.
+    /// Returns the mapping at `path`, creating it if needed.
     fn at(&mut self, path: &[&str]) -> Option<&mut Map<String, Json>> {
         let mut place = &mut self.tree;
         for key in path {
@@ -110,14 +110,14 @@ impl Typed {
         place.as_object_mut()
     }
 
-    /// Variables of all hosts.
+    /// Sets variables for all hosts.
     fn say(&mut self, vars: Map<String, Json>) {
         if let Some(all) = self.at(&["all", "vars"]) {
             all.extend(vars);
         }
     }
 
-    /// Settings of K3s for a group.
+    /// Adds K3s configuration to a group.
     fn configure(&mut self, group: &str, config: Map<String, Json>) {
         if !config.is_empty()
             && let Some(all) = self.at(&["all", "children", group, "vars", "config"])
@@ -126,21 +126,22 @@ impl Typed {
         }
     }
 
-    /// A host of a group.
+    /// Adds a host to a group.
     fn add(&mut self, group: &str, name: &str, vars: Map<String, Json>) {
         if let Some(hosts) = self.at(&["all", "children", group, "hosts"]) {
             hosts.insert(name.to_owned(), vars.into());
         }
     }
 
-    /// Forgets the version that the cluster runs: a new node gets it without a word, and another may be meant.
+    /// Removes the pinned K3s version. A new node gets the cluster's version by default, and the
+    /// flags may request another.
     fn without_version(&mut self) {
         if let Some(all) = self.at(&["all", "vars"]) {
             all.remove("k3s_version");
         }
     }
 
-    /// The inventory that this is.
+    /// Parses the document as an inventory.
     fn inventory(&self, extra_vars: &[String]) -> Result<Inventory, Failure> {
         let name = "the command line".to_owned();
         let extra =
@@ -153,12 +154,12 @@ impl Typed {
             ..Request::default()
         };
         let read = Inventory::read(request).map_err(|found| inventory_source::failure(&found))?;
-        // There is no file to correct.
+        // Drop the warnings, because the user has no file to correct.
         Ok(Inventory { warnings: Vec::new(), ..read })
     }
 }
 
-/// What `up` does, on the host inside of `run`'s limit; gives the way to the hosts.
+/// Runs `up` on the host selected by `run`'s limit and returns the connector for the hosts.
 async fn up(run: &RunArgs, inventory: Inventory, asked: Asked) -> Result<Reach, Failure> {
     let playbook = PlaybookRun::new(ops::up::PLAYBOOK, Purpose::Up).on(inventory);
     Ok(playbook.run_to_success(&run.context().with_login(asked)).await?.reach)

@@ -1,4 +1,4 @@
-//! `k3sup-rs node-token`: the token that nodes join a K3s server with.
+//! `k3sup-rs node-token`: prints the join token of a K3s server.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::cli::ask::Passwords;
 use crate::cli::output;
 use crate::ops::node_token;
 
-/// Which server.
+/// Arguments of `node-token`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -19,14 +19,14 @@ Whoever has the token can join the cluster.")]
 pub struct Args {
     #[command(flatten)]
     login: Login,
-    /// Where the server's data is [default: where its K3s has it]
+    /// K3s data directory on the server [default: detected]
     #[arg(long, value_name = "DIR")]
     server_data_dir: Option<PathBuf>,
     #[command(flatten)]
     passwords: Passwords,
 }
 
-/// Prints it.
+/// Prints the token.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let inventory = args.login.alone()?.inventory(&[])?;
     let (mut session, facts) = args.login.session(&inventory, &args.passwords.ask()?).await?;

@@ -1,4 +1,4 @@
-//! `k3sup-rs plan`: a script that makes a cluster of a list of machines.
+//! `k3sup-rs plan`: generates a script that creates a cluster from a list of machines.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::cli::output;
 use crate::ops::cluster_state;
 use crate::report::checks::count;
 
-/// Which machines, and what they become.
+/// Arguments of `plan`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -23,13 +23,13 @@ Example:
 hosts.json is a list such as [{\"hostname\": \"node-1\", \"ip\": \"192.168.0.101\"}]. The script writes inventory.yaml and runs
 `k3sup-rs up` with it; afterwards the inventory is all that is needed.")]
 pub struct Args {
-    /// Files with machines
+    /// JSON files that list the machines
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// How many of them, the first ones, are servers
+    /// Number of servers, taken from the start of the list
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     servers: usize,
-    /// At most so many machines in all; 0 takes all
+    /// Maximum number of machines to use; 0 means all
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     limit: usize,
     /// User to log in as
@@ -38,10 +38,10 @@ pub struct Args {
     /// Private key to log in with
     #[arg(long, value_name = "FILE")]
     ssh_key: Option<PathBuf>,
-    /// Other addresses or names of the API, for its certificate
+    /// Additional addresses or hostnames for the API server's certificate
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     tls_san: Vec<String>,
-    /// More arguments of K3s's servers, in quotes
+    /// Extra K3s arguments for servers, in quotes
     #[arg(
         long = "server-k3s-extra-args",
         alias = "server-extra-args",
@@ -49,7 +49,7 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     more_of_servers: Option<String>,
-    /// More arguments of K3s's agents, in quotes
+    /// Extra K3s arguments for agents, in quotes
     #[arg(
         long = "agent-k3s-extra-args",
         alias = "agent-extra-args",
@@ -57,20 +57,21 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     more_of_agents: Option<String>,
-    /// File that the kubeconfig is merged into
+    /// File to merge the kubeconfig into
     #[arg(long, default_value = "kubeconfig", value_name = "FILE")]
     local_path: PathBuf,
-    /// Name of the context
+    /// Name of the kubeconfig context
     #[arg(long, default_value = "default", value_name = "NAME")]
     context: String,
-    // It is always merged, and all nodes are always set up together.
+    // Accepted but ignored: the kubeconfig is always merged, and all nodes are always set up in one
+    // run.
     #[arg(long, hide = true)]
     merge: bool,
     #[arg(long, hide = true)]
     background: bool,
 }
 
-/// A machine of the list.
+/// A machine in the input list.
 #[derive(Debug, Deserialize)]
 struct Machine {
     #[serde(default)]
@@ -125,7 +126,7 @@ fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
     for (group, more) in more {
         typed.configure(group, of_arguments(more.as_deref().unwrap_or_default()));
     }
-    // What is wrong with it is said now, not by the script.
+    // Validate the inventory now rather than when the script runs.
     typed.inventory(&[])?;
     let text = yaml::to_text(&typed.tree).map_err(|why| Failure::new(ExitCode::Error, why))?;
     let servers = machines.len().min(args.servers);
@@ -133,9 +134,10 @@ fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
     let file = shell_words::quote(&args.local_path.to_string_lossy()).into_owned();
     let context = shell_words::quote(&args.context).into_owned();
     Ok(format!(
-        "#!/bin/sh\n# K3s on {servers} and {agents}. Run again, it does what is left; inventory.yaml is yours to change.\nset -e\n\n\
-         test -e inventory.yaml || cat >inventory.yaml <<'INVENTORY'\n{}\nINVENTORY\n\n\
-         k3sup-rs up -i inventory.yaml\nk3sup-rs kubeconfig -i inventory.yaml --file {file} --context {context}",
+        "#!/bin/sh\n# K3s on {servers} and {agents}. Safe to run again; you can edit \
+             inventory.yaml.\nset -e\n\ntest -e inventory.yaml || cat >inventory.yaml \
+             <<'INVENTORY'\n{}\nINVENTORY\n\nk3sup-rs up -i inventory.yaml\nk3sup-rs \
+             kubeconfig -i inventory.yaml --file {file} --context {context}",
         text.trim_end()
     ))
 }

@@ -1,4 +1,4 @@
-//! `k3sup-rs ready`: waits until a cluster can be used, by its kubeconfig alone.
+//! `k3sup-rs ready`: waits until a cluster is ready, using only its kubeconfig.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::cli::output;
 use crate::ops::Silent;
 use crate::ops::ready::{ReadyRequest, wait};
 
-/// Which cluster, and how long.
+/// Arguments of `ready`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -19,24 +19,24 @@ Examples:
 
 kubectl is not needed.")]
 pub struct Args {
-    /// The kubeconfig [default: ~/.kube/config]
+    /// Path to the kubeconfig [default: ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Its context
+    /// Name of the kubeconfig context
     #[arg(long, default_value = "default", value_name = "NAME")]
     context: String,
-    /// How often to look
+    /// Maximum number of attempts
     #[arg(long, default_value_t = 25, value_name = "COUNT")]
     attempts: u32,
-    /// How long to wait before the next look
+    /// Delay between attempts
     #[arg(long, default_value = "2s", value_name = "TIME", value_parser = humantime::parse_duration)]
     pause: Duration,
-    /// Say nothing but how it ends
+    /// Print nothing except errors
     #[arg(long)]
     quiet: bool,
 }
 
-/// Looks until all is ready.
+/// Polls until all nodes are ready.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let Args { kubeconfig, context, attempts, pause, quiet } = args;
     let request = ReadyRequest { kubeconfig, context, attempts, pause };

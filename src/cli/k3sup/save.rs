@@ -1,4 +1,4 @@
-//! Where k3sup's verbs put the kubeconfig.
+//! Saves the kubeconfig for the k3sup-compatible commands.
 
 use std::path::PathBuf;
 
@@ -13,22 +13,22 @@ use super::login::{Login, quoted};
 use crate::cli::output;
 use crate::ops::{cluster_state, kubeconfig};
 
-/// Which file, and how.
+/// Options for saving the kubeconfig.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Save {
-    /// File for the kubeconfig
+    /// Save the kubeconfig to this file
     #[arg(long, default_value = "kubeconfig", value_name = "FILE")]
     local_path: PathBuf,
-    /// Name of the context
+    /// Name of the kubeconfig context
     #[arg(long, default_value = "default", value_name = "NAME")]
     context: String,
-    /// Merge it into the file instead of replacing that
+    /// Merge into the file instead of overwriting it
     #[arg(long)]
     merge: bool,
 }
 
 impl Save {
-    /// Fetches the kubeconfig of the server that `login` leads to, writes it and says how to use it.
+    /// Fetches the kubeconfig from the server of `login`, saves it and prints usage instructions.
     pub(super) async fn fetch(
         &self,
         inventory: &Inventory,
@@ -52,9 +52,10 @@ impl Save {
         }
         let context = shell_words::quote(&self.context);
         output::line(&format!(
-            "\nThe kubeconfig is in {}. To use it:\n  export KUBECONFIG={}\n  kubectl config use-context {context}\n  \
-             kubectl get node -o wide\nFor status, upgrades, snapshots and all else, write down what is there:\n  \
-             k3sup-rs adopt {}",
+            "\nThe kubeconfig is in {}. To use it:\n  export KUBECONFIG={}\n  kubectl \
+                 config use-context {context}\n  kubectl get node -o wide\nFor status, \
+                 upgrades, snapshots and other operations, generate an inventory:\n  k3sup-rs \
+                 adopt {}",
             path.display(),
             quoted(&path),
             login.for_adopt()?

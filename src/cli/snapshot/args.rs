@@ -10,25 +10,25 @@ use crate::cli::target::Target;
 use crate::ops::Context;
 use crate::ops::snapshot::KeySource;
 
-/// Which cluster, and how to show what was done.
+/// Options shared by all `snapshot` subcommands.
 #[derive(Debug, clap::Args)]
 pub struct Common {
     #[command(flatten)]
     pub(super) target: Target,
-    /// How to show it
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: Format,
 }
 
-/// What verbs have that change something.
+/// Lock options of the subcommands that make changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Hold {
-    /// Take the lock although another operator holds it
+    /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     pub(super) break_lock: bool,
 }
 
-/// How a snapshot is taken.
+/// Arguments of `snapshot save`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -38,23 +38,23 @@ Examples:
 pub struct Save {
     #[command(flatten)]
     pub(super) common: Common,
-    /// What its name begins with; the server's name and the time follow
+    /// Name prefix; the server name and a timestamp are appended
     #[arg(long, default_value = "on-demand")]
     pub(super) name: String,
-    /// On this server
+    /// Take the snapshot on this server
     #[arg(long, value_name = "SERVER")]
     pub(super) on: Option<String>,
-    /// On every server
+    /// Take a snapshot on every server
     #[arg(long, conflicts_with = "on")]
     pub(super) all: bool,
-    /// Only say what would be done; ends with 7
+    /// Only show what would be done, and exit with 7
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
     pub(super) hold: Hold,
 }
 
-/// Which cluster.
+/// Arguments of `snapshot ls`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -67,7 +67,7 @@ pub struct Ls {
     pub(super) common: Common,
 }
 
-/// Which snapshots are read.
+/// Arguments of `snapshot verify`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -77,16 +77,16 @@ Examples:
 
 Servers read their own files; what is in S3 is fetched and read here. Ends with 1 when one is not right.")]
 pub struct Verify {
-    /// Their names [default: the newest of each place]
+    /// Snapshot names [default: the newest in each location]
     pub(super) names: Vec<String>,
-    /// All of them
+    /// Verify all snapshots
     #[arg(long, conflicts_with = "names")]
     pub(super) all: bool,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// Which ones go.
+/// Arguments of `snapshot rm`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -94,14 +94,14 @@ Examples:
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml --from s3 --yes
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml --check")]
 pub struct Rm {
-    /// Their names
+    /// Snapshot names
     #[arg(required = true)]
     pub(super) names: Vec<String>,
     #[command(flatten)]
     pub(super) how: How,
 }
 
-/// Which ones stay.
+/// Arguments of `snapshot prune`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -111,10 +111,10 @@ Examples:
 
 Counts for each server by itself, on its disk and in S3: no server's snapshots push out another's.")]
 pub struct Prune {
-    /// How many of each server stay [default: the inventory's, else 5]
+    /// Number of snapshots to keep per server [default: the inventory's retention, otherwise 5]
     #[arg(long, value_name = "COUNT")]
     pub(super) keep: Option<usize>,
-    /// What their names begin with [default: that of scheduled ones]
+    /// Name prefix of the snapshots to prune [default: the prefix of scheduled snapshots]
     #[arg(long)]
     pub(super) name: Option<String>,
     #[command(flatten)]
@@ -125,20 +125,20 @@ pub struct Prune {
 pub(super) struct How {
     #[command(flatten)]
     pub(super) common: Common,
-    /// Only from this server, or `s3`
+    /// Delete only from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
-    /// Only say what would go; ends with 7 when something would
+    /// Only show what would be deleted; exits with 7 if there is anything
     #[arg(long, short = 'C')]
     pub(super) check: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,
     #[command(flatten)]
     pub(super) hold: Hold,
 }
 
-/// Which snapshot, and where to.
+/// Arguments of `snapshot fetch`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -153,31 +153,31 @@ pub struct Fetch {
     pub(super) name: String,
     #[command(flatten)]
     pub(super) common: Common,
-    /// The new file
+    /// File to create
     #[arg(long = "file", short = 'o', value_name = "FILE")]
     pub(super) file: PathBuf,
-    /// From this server, or `s3`
+    /// Fetch from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
     #[command(flatten)]
     pub(super) key: SealKey,
-    /// Only the snapshot itself, without the token, not encrypted
+    /// Fetch only the snapshot, unencrypted and without the token
     #[arg(long, conflicts_with_all = ["recipient", "passphrase_file"])]
     pub(super) plain: bool,
 }
 
-/// For whom it is encrypted.
+/// Bundle encryption options.
 #[derive(Debug, clap::Args)]
 pub(super) struct SealKey {
-    /// Encrypt to this recipient of age; may be repeated
+    /// Encrypt to this age recipient; may be repeated
     #[arg(long, value_name = "age1…")]
     pub(super) recipient: Vec<String>,
-    /// Encrypt to the passphrase in this file
+    /// Encrypt with the passphrase in this file
     #[arg(long, value_name = "FILE", conflicts_with = "recipient")]
     pub(super) passphrase_file: Option<PathBuf>,
 }
 
-/// What goes where.
+/// Arguments of `snapshot push`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -187,32 +187,32 @@ Examples:
 
 A bundle's token is kept for the cluster when none is known here yet.")]
 pub struct Push {
-    /// The bundle or the snapshot
+    /// Bundle or snapshot file
     pub(super) file: PathBuf,
     #[command(flatten)]
     pub(super) common: Common,
-    /// To this server [default: the first that is reached]
+    /// Upload to this server [default: the first reachable one]
     #[arg(long, value_name = "SERVER")]
     pub(super) to: Option<String>,
-    /// Its name there [default: the bundle's, or the file's]
+    /// Name on the server [default: the name in the bundle, or the file name]
     #[arg(long = "as", value_name = "NAME")]
     pub(super) name: Option<String>,
     #[command(flatten)]
     pub(super) key: BundleKey,
-    /// Only say what would be done; ends with 7
+    /// Only show what would be done, and exit with 7
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
     pub(super) hold: Hold,
 }
 
-/// The key that decrypts a bundle. Without one, the passphrase is asked for.
+/// The key that decrypts a bundle. Without one, the user is prompted for the passphrase.
 #[derive(Debug, Default, clap::Args)]
 pub struct BundleKey {
-    /// File with the age identity that decrypts a bundle
+    /// File containing the age identity that decrypts a bundle
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Option<PathBuf>,
-    /// File with the passphrase of a bundle
+    /// File containing the passphrase of a bundle
     #[arg(long, value_name = "FILE", conflicts_with = "identity")]
     pub(super) passphrase_file: Option<PathBuf>,
 }

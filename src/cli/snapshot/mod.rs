@@ -1,4 +1,4 @@
-//! `k3sup-rs snapshot`: the snapshots of a whole cluster, on its servers and in S3.
+//! `k3sup-rs snapshot`: manages a cluster's snapshots on its servers and in S3.
 
 mod args;
 mod show;
@@ -14,7 +14,7 @@ use crate::ops::snapshot::{
 #[doc(hidden)]
 pub use crate::ops::snapshot::{SnapshotSettings, settings};
 
-/// What to do with a cluster's snapshots.
+/// Subcommands of `snapshot`.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -31,15 +31,15 @@ pub enum Command {
     /// List the snapshots on all servers and in S3
     #[command(visible_alias = "list")]
     Ls(args::Ls),
-    /// Remove snapshots, wherever they are
+    /// Delete snapshots from the servers and S3
     Rm(args::Rm),
-    /// Remove the oldest scheduled snapshots of each server
+    /// Delete the oldest scheduled snapshots of each server
     Prune(args::Prune),
-    /// Bring a snapshot here, with what a restore needs, encrypted
+    /// Download a snapshot as an encrypted bundle with everything a restore needs
     Fetch(args::Fetch),
-    /// Bring a snapshot or a bundle to a server
+    /// Upload a snapshot or bundle to a server
     Push(args::Push),
-    /// Read snapshots to their end, as a restore would
+    /// Check the integrity of snapshots by reading them in full, as a restore would
     Verify(args::Verify),
 }
 

@@ -27,7 +27,7 @@ pub(in crate::cli) fn event(event: &SnapshotEvent<'_>, format: Format) -> Result
             let text = if *uploaded {
                 format!("{server}: {}, verified", pushed.describe())
             } else {
-                format!("{server} has {} already", pushed.describe())
+                format!("{server} already has {}", pushed.describe())
             };
             print(
                 format,
@@ -52,14 +52,14 @@ pub(in crate::cli) fn event(event: &SnapshotEvent<'_>, format: Format) -> Result
 }
 
 pub(super) fn planned_save(servers: &[String], all: bool, format: Format) -> Result<(), Failure> {
-    let quantity = if all { "each of" } else { "the first that can of" };
+    let quantity = if all { "each of" } else { "the first available of" };
     let text = format!("would take a snapshot on {quantity}: {}", servers.join(", "));
     print(format, &text, &json!({ "would_save_on": servers, "all": all }))
 }
 
 pub(super) fn planned_push(planned: &PushOutcome, format: Format) -> Result<(), Failure> {
     let PushOutcome { server, name, snapshot, .. } = planned;
-    let text = format!("would bring {} to {server}", planned.describe());
+    let text = format!("would upload {} to {server}", planned.describe());
     print(format, &text, &json!({ "would_push": name, "to": server, "snapshot": snapshot }))
 }
 
@@ -113,7 +113,7 @@ fn print(format: Format, text: &str, value: &Json) -> Result<(), Failure> {
     }
 }
 
-/// The table.
+/// Renders the snapshot table.
 fn text(found: &[StoredSnapshot], now_unix_s: u64) -> String {
     let mut rows = table(["NAME", "WHERE", "SIZE", "AGE", "REVISION", "CLUSTER", "VERIFIED"]);
     for StoredSnapshot { place, view } in found {

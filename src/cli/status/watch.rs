@@ -1,4 +1,4 @@
-//! `k3sup-rs status --watch`: the same again and again, with the load of each host, over sessions that stay open.
+//! `k3sup-rs status --watch`: refreshes the status and each host's load over persistent sessions.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime};
@@ -15,7 +15,7 @@ use crate::ops::status::{Monitor, Sample};
 use crate::report::cluster;
 use crate::report::loads::{HostLoad, loads};
 
-/// What one look found.
+/// The status at one refresh.
 #[derive(Debug, Serialize)]
 struct Look {
     at_unix_s: u64,
@@ -23,12 +23,12 @@ struct Look {
     hosts: Vec<HostLoad>,
 }
 
-/// Looks every `seconds` until a person has seen enough.
+/// Refreshes the status every `seconds` until interrupted.
 pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Result<(), Failure> {
     let inventory = context.inventory()?;
     let mut monitor = Monitor::new(context, &inventory)?;
     let screen = (format == Format::Text && std::io::stdout().is_terminal()).then(Screen::open);
-    let mut last = format!("looking at {} …", inventory.cluster_name);
+    let mut last = format!("querying {} …", inventory.cluster_name);
     if screen.is_some() {
         Screen::show(&last);
     }
@@ -55,7 +55,7 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     }
     if let Some(screen) = screen {
         drop(screen);
-        // What was seen last stays.
+        // Leave the last status on the screen.
         output::line(&last)?;
     }
     Ok(())
@@ -84,7 +84,7 @@ fn text(look: &Look) -> String {
     }
 }
 
-/// The terminal's second screen; what was on the first one is there again afterwards.
+/// The terminal's alternate screen. Dropping it restores the main screen.
 struct Screen;
 
 impl Screen {
@@ -93,20 +93,20 @@ impl Screen {
         Self
     }
 
-    /// Shows as much of `text` as there is room for.
+    /// Shows as much of `text` as fits.
     fn show(text: &str) {
         let (columns, rows) = output::size().unwrap_or((80, 24));
         let text = crate::report::terminal::printable(text, false);
         let lines = text.lines().take(rows.saturating_sub(1));
         let lines = lines.map(|line| line.chars().take(columns).collect::<String>());
-        // Each line takes the place of the one before: nothing flickers.
+        // Overwrite each line in place to avoid flicker.
         let lines: Vec<String> = lines.map(|line| format!("{line}\u{1b}[K\n")).collect();
         Self::write(&format!("\u{1b}[H{}\u{1b}[J", lines.concat()));
     }
 
     fn write(text: &str) {
         let mut out = std::io::stdout().lock();
-        // A terminal that is gone ends the program by a signal.
+        // If the terminal is gone, a signal ends the program.
         let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     }
 }

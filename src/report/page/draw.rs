@@ -1,4 +1,4 @@
-//! The page's drawings, in SVG.
+//! The SVG diagrams of the HTML report.
 
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, NodeView};
@@ -7,14 +7,14 @@ use k3sup_rs_runner::history::{Outcome, Record};
 use super::html::escaped;
 use super::{Outage, date};
 
-/// Columns of the drawings' own measure.
+/// The width of a diagram, in SVG user units.
 const WIDTH: usize = 1000;
 
-/// A host's box, and the room around it.
+/// The width and height of a host's box.
 const BOX: (usize, usize) = (180, 58);
 const STEP: (usize, usize) = (200, 100);
 
-/// Boxes in a row.
+/// The number of boxes per row.
 const ROW: usize = WIDTH / STEP.0;
 
 fn svg(height: usize, title: &str, body: &str) -> String {
@@ -28,12 +28,12 @@ fn svg(height: usize, title: &str, body: &str) -> String {
 struct Host {
     name: String,
     below: String,
-    /// `ok` or `bad`; nothing where it is not known.
+    /// The CSS class: `ok`, `bad`, or empty if the state is unknown.
     class: &'static str,
     mark: &'static str,
 }
 
-/// Load balancers above servers above agents.
+/// Draws the topology: load balancers above servers above agents.
 pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String {
     let leader = view.members.iter().find(|member| Some(&member.id) == view.leader_id.as_ref());
     let leader = leader.map(|member| node_of(&member.name));
@@ -56,7 +56,7 @@ pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String 
     };
     let floors = [balancers.iter().map(balancer).collect(), nodes(true), nodes(false)];
     let (mut lines, mut boxes, mut top) = (Vec::new(), Vec::new(), 10);
-    // Where the lines of a floor meet, below the one above it.
+    // The y coordinate at which this tier's lines meet, just below the previous tier.
     let mut above: Option<usize> = None;
     for floor in floors.iter().filter(|floor| !floor.is_empty()) {
         let rows = floor.len().div_ceil(ROW);
@@ -99,7 +99,7 @@ fn drawn(host: &Host, x: usize, y: usize) -> String {
     )
 }
 
-/// A point for each run between the first and the last one.
+/// Draws a timeline with a point for each run.
 pub(super) fn time_line(runs: &[Record]) -> String {
     let times = runs.iter().map(|run| run.began_unix_ms);
     let (Some(first), Some(last)) = (times.clone().min(), times.max()) else {
@@ -130,17 +130,18 @@ pub(super) fn time_line(runs: &[Record]) -> String {
         WIDTH - 14,
         date(last / 1000)
     );
-    svg(56, "when the last runs began", &body)
+    svg(56, "start times of recent runs", &body)
 }
 
-/// A bar for each failure: how long the worst client had no write acknowledged.
+/// Draws a bar for each failure, showing the longest time that any client went without an
+/// acknowledged write.
 pub(super) fn outages(failures: &[Outage]) -> String {
     const LEFT: usize = 300;
     const HEIGHT: usize = 26;
     let longest = failures.iter().filter_map(|one| one.outage_ms).max().unwrap_or(0).max(1);
     let room = u64::try_from(WIDTH - LEFT - 160).unwrap_or_default();
     let bar = |(at, failure): (usize, &Outage)| {
-        let led = if failure.led { ", which led" } else { "" };
+        let led = if failure.led { " (leader)" } else { "" };
         let what =
             format!("{} {}{led}", failure.failure.replace('-', " "), failure.hosts.join(", "));
         let shown = failure.outage_ms.map_or_else(

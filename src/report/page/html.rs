@@ -1,6 +1,6 @@
-//! Pieces of HTML. What comes from hosts and files is text, never markup.
+//! HTML helpers. Text from hosts and files is always escaped.
 
-/// `text` as HTML shows it.
+/// Escapes `text` for HTML.
 pub(super) fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -17,7 +17,8 @@ pub(super) fn escaped(text: &str) -> String {
     safe
 }
 
-/// A table; a cell that begins with `!` is pointed out. A word in the place of an empty one.
+/// Renders a table, or a placeholder if there are no rows. Cells that start with `!` are
+/// highlighted.
 pub(super) fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let cell = |text: &String| match text.strip_prefix('!') {
         Some(wrong) => format!("<td class=\"bad\">{}</td>", escaped(wrong)),

@@ -1,4 +1,4 @@
-//! One page about a cluster: a file of HTML that needs nothing else. Pure.
+//! Renders a self-contained HTML report about a cluster. Performs no I/O.
 
 mod draw;
 mod html;
@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::checks::count;
 use crate::ops::units::{age, bytes};
 
-/// Certificates with fewer days left than this are pointed out.
+/// Certificates that expire in fewer days than this are highlighted.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
 
 /// The first time that RFC 3339 cannot express.
@@ -22,12 +22,12 @@ const YEAR_10000_UNIX_S: u64 = 253_402_300_800;
 
 const STYLE: &str = include_str!("style.css");
 
-/// All that the page shows.
+/// The data shown in the report.
 #[derive(Debug, Default)]
 pub struct Page {
     /// The cluster's name.
     pub cluster: String,
-    /// When it was looked at, seconds since 1970.
+    /// The time of collection, in Unix seconds.
     pub at_unix_s: u64,
     /// The cluster as a server sees it.
     pub view: ClusterView,
@@ -35,22 +35,22 @@ pub struct Page {
     pub balancers: Vec<(String, String)>,
     /// Certificates by host.
     pub certificates: Vec<(String, CertificateView)>,
-    /// Hosts that did not answer, and why.
+    /// The hosts that did not respond, with the reasons.
     pub silent: Vec<(String, String)>,
-    /// The last runs, the newest first.
+    /// The most recent runs, newest first.
     pub runs: Vec<Record>,
     /// The last failure drill.
     pub drill: Option<Drill>,
 }
 
-/// What a failure drill measured, as it was kept.
+/// The stored results of a failure drill.
 #[derive(Debug, Default, Deserialize)]
 pub struct Drill {
-    /// When it ended, seconds since 1970.
+    /// The end time, in Unix seconds.
     pub at_unix_s: u64,
     /// The failures in their order.
     pub failures: Vec<Outage>,
-    /// How many writes were acknowledged.
+    /// The number of acknowledged writes.
     #[serde(default)]
     pub acknowledged: u64,
     /// Keys of acknowledged writes that were lost.
@@ -58,14 +58,14 @@ pub struct Drill {
     pub lost: Vec<String>,
 }
 
-/// A failure of the drill.
+/// One failure injected by the drill.
 #[derive(Debug, Default, Deserialize)]
 pub struct Outage {
-    /// What was done: `killed`.
+    /// The kind of failure, such as `killed`.
     pub failure: String,
-    /// To whom.
+    /// The affected hosts.
     pub hosts: Vec<String>,
-    /// It led then.
+    /// Whether an affected host was the leader.
     #[serde(default)]
     pub led: bool,
     /// The longest time without an acknowledged write.
@@ -73,7 +73,7 @@ pub struct Outage {
 }
 
 impl Page {
-    /// The page's text.
+    /// Renders the report as HTML.
     pub fn html(&self) -> String {
         let name = escaped(&self.cluster);
         let parts = [
@@ -93,7 +93,7 @@ impl Page {
         )
     }
 
-    /// The cluster's name, and whether it can lose a server.
+    /// Renders the header: the cluster's name and fault tolerance.
     fn head(&self) -> String {
         let voters = self.view.members.iter().filter(|member| member.voter);
         let (all, healthy) = voters.fold((0, 0), |(all, healthy), member| {
@@ -101,11 +101,11 @@ impl Page {
         });
         let (class, state) = match survives(all, healthy) {
             _ if all == 0 && self.view.ready => {
-                ("ok", "it works; its data is in a datastore elsewhere".to_owned())
+                ("ok", "running, with an external datastore".to_owned())
             }
-            Some(0) => ("warn", "it works, and stops when one more server is lost".to_owned()),
+            Some(0) => ("warn", "running, but cannot survive the loss of another server".to_owned()),
             Some(more) => {
-                ("ok", format!("it works, and survives the loss of {}", count(more, "server")))
+                ("ok", format!("running, and survives the loss of {}", count(more, "server")))
             }
             None => (
                 "bad",
@@ -158,7 +158,7 @@ impl Page {
         )
     }
 
-    /// Certificates, those first that end first.
+    /// Renders the certificates, earliest expiry first.
     fn certificates(&self) -> String {
         let mut all: Vec<&(String, CertificateView)> = self.certificates.iter().collect();
         all.sort_by_key(|(host, view)| (view.not_after_unix_s, host.clone()));
@@ -238,7 +238,7 @@ fn section(title: &str, body: &str) -> String {
     format!("<section>\n<h2>{title}</h2>\n{body}\n</section>")
 }
 
-/// `2026-11-21 10:45`, in UTC.
+/// Formats a UTC time like `2026-11-21 10:45`.
 fn date(unix_s: u64) -> String {
     // A host may report any number, and formatting a later year panics.
     let time =

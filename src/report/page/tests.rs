@@ -1,4 +1,4 @@
-//! What a page has, and that nothing in it is taken for markup.
+//! Tests the contents of the report and its HTML escaping.
 
 use k3sup_rs_cluster::view::{MemberView, NodeView};
 use k3sup_rs_runner::Beginning;
@@ -78,7 +78,7 @@ fn a_page_tells_what_there_is_and_what_is_wrong() {
         "<td class=\"bad\">not ready</td>",
         "<td class=\"bad\">24h</td>",
         "<td class=\"bad\">failed on s2</td>",
-        "killed s1, which led",
+        "killed s1 (leader)",
         "1.53 s",
         "not seen by any client",
         "900 writes acknowledged, 0 lost",
@@ -87,7 +87,7 @@ fn a_page_tells_what_there_is_and_what_is_wrong() {
     }
     assert!(
         !html.contains("<b>") && !html.contains("http"),
-        "markup of others, or something to load"
+        "unescaped markup or an external resource"
     );
 }
 
