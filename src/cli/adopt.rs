@@ -15,12 +15,12 @@ use crate::report;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs adopt 10.0.0.1                          one server knows the others
-  k3sup-rs adopt ops@10.0.0.1 -i ~/.ssh/cluster -K   with a key, and a password for sudo
-  k3sup-rs adopt 10.0.0.1 203.0.113.7 -o prod.yaml   also a node with another address from here
+  k3sup-rs adopt 10.0.0.1                            discover the cluster from one server
+  k3sup-rs adopt ops@10.0.0.1 -i ~/.ssh/cluster -K   use a key and prompt for the sudo password
+  k3sup-rs adopt 10.0.0.1 203.0.113.7 -o prod.yaml   also give a node's external address
 
-Nothing is changed on the hosts. `up` with the inventory changes nothing either, until it says
-something else than the hosts do.")]
+Nothing is changed on the hosts. Running `up` with the generated inventory changes nothing either,
+as long as the inventory matches the hosts.")]
 pub struct Args {
     /// One or more hosts of the cluster, as `[USER@]HOST[:PORT]`
     #[arg(required = true, value_name = "HOST")]

@@ -14,8 +14,8 @@ Examples:
   k3sup-rs agent -s https://10.0.0.11:6443 --token-file /etc/k3sup/token
   k3sup-rs agent -c /etc/k3sup/config.yaml
 
-The host then reaches a live server at https://127.0.0.1:6444 (supervisor) and https://127.0.0.1:2379
-(etcd). Ready? curl http://127.0.0.1:6445/readyz";
+The host can then reach a healthy server at https://127.0.0.1:6444 (supervisor) and
+https://127.0.0.1:2379 (etcd). To check readiness: curl http://127.0.0.1:6445/readyz";
 
 /// Run an agent: a node with local ports that forward to a healthy server.
 #[derive(Debug, clap::Args)]

@@ -28,12 +28,13 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs certificate rotate -i inventory.yaml            all servers, one after another, then the agents
-  k3sup-rs certificate rotate -i inventory.yaml --check    what would be done
-  k3sup-rs certificate rotate --data-dir /var/lib/k3sup    on a host: its own node
+  k3sup-rs certificate rotate -i inventory.yaml           servers one at a time, then agents
+  k3sup-rs certificate rotate -i inventory.yaml --check   show what would be done
+  k3sup-rs certificate rotate --data-dir /var/lib/k3sup   rotate the local node only
 
-No node is restarted and no connection is cut: new connections show the new certificates. What the old certificates prove holds until
-they expire; to end that, replace the CAs: k3sup-rs certificate rotate-ca")]
+No node is restarted and no connection is dropped: new connections use the new certificates. The old
+certificates stay valid until they expire. To invalidate them, replace the CAs with
+`k3sup-rs certificate rotate-ca`.")]
 pub struct Rotate {
     /// Run options
     #[command(flatten)]
@@ -47,17 +48,20 @@ pub struct Rotate {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs certificate rotate-ca -i inventory.yaml                  asks before the second and the third stage
-  k3sup-rs certificate rotate-ca -i inventory.yaml --until trust    the first stage: give clients the new ca.crt, and run it again
-  k3sup-rs certificate rotate-ca -i inventory.yaml --yes            all three stages at once
+  k3sup-rs certificate rotate-ca -i inventory.yaml                 confirm before the second and third stages
+  k3sup-rs certificate rotate-ca -i inventory.yaml --until trust   first stage only; distribute ca.crt, then run again
+  k3sup-rs certificate rotate-ca -i inventory.yaml --yes           run all three stages without pausing
 
-Stages: trust (all nodes believe the new CAs beside the old ones; ca.crt of the client bundle has both), sign (servers show
-certificates of the new CAs), drop (the old CAs are believed no longer). A client must have the new ca.crt before `sign`, and a
-certificate of the new CA before `drop`.
+Stages:
+  trust  all nodes trust both the old and the new CAs; ca.crt in the client bundle contains both
+  sign   servers present certificates signed by the new CAs
+  drop   the old CAs are no longer trusted
+
+Clients need the new ca.crt before `sign`, and a certificate from the new CA before `drop`.
 
 K3s has no stages: the old CAs sign the new ones, and all nodes are restarted, one server at a time.
 
-Killed at any point: run it again. docs/operations/certificates.md")]
+If the command is interrupted, run it again. See docs/operations/certificates.md.")]
 pub struct RotateCa {
     /// Run options
     #[command(flatten)]

@@ -13,14 +13,15 @@ use crate::report;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs defrag -i inventory.yaml --check          each member's size and quota; changes nothing
-  k3sup-rs defrag -i inventory.yaml                  repair a full store, or shrink one that has grown
+  k3sup-rs defrag -i inventory.yaml --check   show each member's size and quota
+  k3sup-rs defrag -i inventory.yaml           repair a full store, or shrink a large one
   k3sup-rs defrag -i inventory.yaml --yes --output json
 
-Drops the store's history, defragments one member at a time with the leader last, and clears the NOSPACE
-alarm. No key is deleted. It also works while K3s keeps crashing because the store is full.
+Compacts the store's history, defragments one member at a time with the leader last, and clears the
+NOSPACE alarm. No key is deleted. This also works while K3s keeps crashing because the store is
+full.
 
-Ends with 1 when the live data alone fills the quota, and with 6 when it would not be safe.")]
+Exits with 1 if the live data alone fills the quota, and with 6 if the operation would be unsafe.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

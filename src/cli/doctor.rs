@@ -14,15 +14,15 @@ use crate::report::style::Style;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs doctor -i inventory.yaml                  what is wrong, and what to do about it
-  k3sup-rs doctor -i inventory.yaml --all            with all that is fine
-  k3sup-rs doctor -i inventory.yaml --output json    for programs
+  k3sup-rs doctor -i inventory.yaml                 show problems and suggested fixes
+  k3sup-rs doctor -i inventory.yaml --all           also show the checks that passed
+  k3sup-rs doctor -i inventory.yaml --output json   machine-readable output
 
-All that `preflight` looks at, and the cluster itself: quorum, members, learners, lag, changes of the
-leader, alarms, quota, certificates, and the counters of each member. Each finding has the value that was
-measured, the likely cause, why it matters, and the command to run now.
+Runs all `preflight` checks, then checks the cluster itself: quorum, members, learners, lag, leader
+changes, alarms, quota, certificates and each member's counters. Each finding shows the measured
+value, the likely cause, the impact and the command to run.
 
-Ends with 0 when nothing is bad (there may be warnings), else with 1.")]
+Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

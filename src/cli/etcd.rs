@@ -77,13 +77,13 @@ fn version() -> String {
 
 fn help() -> String {
     let mut text = "\
-Run a stand-alone member of the store under etcd's own flags and variables
+Run a stand-alone store member with etcd's flags and environment variables
 
 Usage: k3sup-rs etcd [FLAG]...
-       etcd [FLAG]...            when the binary has that name
+       etcd [FLAG]...            if the binary is named etcd
 
-Each flag has a variable: ETCD_ and its name in capitals, with _ for -. Flags win over variables;
-with --config-file neither counts. One dash does as well as two.
+Each flag has an environment variable: ETCD_ followed by the flag's name in upper case, with _ for -.
+Flags override variables, and both are ignored with --config-file. Flags take one dash or two.
 
 Examples:
   k3sup-rs etcd                              one member, plain HTTP on localhost:2379

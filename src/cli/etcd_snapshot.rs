@@ -19,14 +19,14 @@ use crate::ops::snapshot_api::SnapshotApi;
 /// Arguments of `etcd-snapshot`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Examples, on a server's host:
-  k3sup-rs etcd-snapshot save                       on-demand-NODE-SECONDS
+Examples (run on a server):
+  k3sup-rs etcd-snapshot save   named on-demand-NODE-SECONDS
   k3sup-rs etcd-snapshot save --name before-upgrade --s3=false
   k3sup-rs etcd-snapshot ls -o json
   k3sup-rs etcd-snapshot delete on-demand-server1-1755900000
   k3sup-rs etcd-snapshot prune --snapshot-retention 3
 
-The server takes it; what is not said here is as the server is configured.")]
+The server performs the operation. Options that are not given default to the server's configuration.")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,

@@ -21,13 +21,13 @@ const ANSWER: &str = "answer";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs exec -i inventory.yaml -- uptime                      on all hosts
-  k3sup-rs exec -i inventory.yaml servers -- df -h /var          on a group
-  k3sup-rs exec -i ops@web1,web2 -- 'free -h | head -2'          one word: the host's shell reads it
+  k3sup-rs exec -i inventory.yaml -- uptime               run on all hosts
+  k3sup-rs exec -i inventory.yaml servers -- df -h /var   run on a group
+  k3sup-rs exec -i ops@web1,web2 -- 'free -h | head -2'   a single argument is run by the shell
   k3sup-rs exec servers -b -m service -a 'name=chrony state=restarted'
 
-Hosts that give the same answer are shown together. Ends with 2 when it failed somewhere, with 4 when a host cannot be
-reached.")]
+Hosts with identical results are grouped. Exits with 2 if the command failed on a host, and with 4
+if a host is unreachable.")]
 pub struct Args {
     /// Host pattern: names, groups or globs; `:` adds, `:!` excludes, `:&` intersects
     #[arg(default_value = "all")]

@@ -67,7 +67,7 @@ pub fn read(
 Examples:
   k3sup-rs inventory list -i inventories/lab.yaml
   k3sup-rs inventory list -i inventory.yaml --limit 'servers:!server2' --output json
-  k3sup-rs inventory host server1 -i inventory.yaml      its variables and where each comes from")]
+  k3sup-rs inventory host server1 -i inventory.yaml   show its variables and their sources")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,

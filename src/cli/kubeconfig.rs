@@ -15,11 +15,12 @@ pub use crate::ops::kubeconfig::{fetch, keep, text_of};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs kubeconfig -i inventory.yaml              merge it into ~/.kube/config
-  k3sup-rs kubeconfig -i inventory.yaml --switch     and make it the current context
-  k3sup-rs kubeconfig -i inventory.yaml --print      print it alone
+  k3sup-rs kubeconfig -i inventory.yaml            merge into ~/.kube/config
+  k3sup-rs kubeconfig -i inventory.yaml --switch   merge and switch to the new context
+  k3sup-rs kubeconfig -i inventory.yaml --print    print without merging
 
-The file that was there is kept beside it, with the time in its name; both are readable by you alone.")]
+The previous file is backed up next to the new one, with a timestamp in its name. Only you can read
+either file.")]
 pub struct Args {
     /// Cluster options
     #[command(flatten)]

@@ -14,9 +14,9 @@ use super::output::{self, Format};
 #[command(after_help = "\
 Examples:
   k3sup-rs lab ls
-  k3sup-rs lab kill server1        cut its power
-  k3sup-rs lab start server1       and back: its services start with it
-  k3sup-rs lab rm --yes            remove the lab with all its data")]
+  k3sup-rs lab kill server1    simulate a power failure
+  k3sup-rs lab start server1   start the host and its services again
+  k3sup-rs lab rm --yes        remove the lab and all its data")]
 pub enum Command {
     /// List lab hosts
     Ls {

@@ -67,12 +67,12 @@ pub use crate::ops::ansible_cfg;
 
 const AFTER_HELP: &str = "\
 Examples:
-  k3sup-rs up -i inventories/lab.yaml        a highly available cluster on this machine, no root
-  k3sup-rs up -i inventory.yaml --check --diff   what a run would change, and why
-  k3sup-rs preflight -i inventory.yaml       whether the hosts are fit for it
-  k3sup-rs doctor -i inventory.yaml          what is wrong with a cluster, and what to do
-  k3sup-rs status -i inventory.yaml          members, leader, quorum, certificates
-  k3sup-rs nodes -i inventory.yaml           like `kubectl get nodes`
+  k3sup-rs up -i inventories/lab.yaml            create a local HA cluster, without root
+  k3sup-rs up -i inventory.yaml --check --diff   show what would change, and why
+  k3sup-rs preflight -i inventory.yaml           check that the hosts meet the requirements
+  k3sup-rs doctor -i inventory.yaml              diagnose a cluster and suggest fixes
+  k3sup-rs status -i inventory.yaml              show members, leader, quorum and certificates
+  k3sup-rs nodes -i inventory.yaml               list nodes, like `kubectl get nodes`
 
 Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused as unsafe,
 7 --check found changes, 8 locked, 9 declined, 130 interrupted.";

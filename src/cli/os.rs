@@ -16,11 +16,12 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs os upgrade -i inventory.yaml --check      which hosts have something to upgrade
-  k3sup-rs os upgrade -i inventory.yaml              one after another, with reboots where they are needed
-  k3sup-rs os upgrade -i inventory.yaml --no-reboot  `k3sup-rs reboot` does that later
+  k3sup-rs os upgrade -i inventory.yaml --check       show which hosts have upgrades
+  k3sup-rs os upgrade -i inventory.yaml               upgrade one host at a time, rebooting if needed
+  k3sup-rs os upgrade -i inventory.yaml --no-reboot   reboot later with `k3sup-rs reboot`
 
-With apt, dnf and apk. A host with nothing to do is left alone. The first one that does not come back ends it.")]
+Supports apt, dnf and apk. Hosts that are up to date are skipped. The run stops at the first host
+that does not come back.")]
 pub struct Upgrade {
     /// Do not reboot any host
     #[arg(long)]

@@ -13,11 +13,12 @@ use crate::ops::playbook_run::{PlaybookRun, Purpose};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs play -i inventory.yaml web.yml                  as ansible-playbook would
-  k3sup-rs play -i inventory.yaml web.yml --check --diff   what would be changed, and why
+  k3sup-rs play -i inventory.yaml web.yml                  run it like ansible-playbook
+  k3sup-rs play -i inventory.yaml web.yml --check --diff   show what would change, and why
 
-Templates and files are looked for beside the playbook and in its templates/ and files/ directories.
-Hosts need sshd and a POSIX shell: no Python. The modules and keywords: docs/playbooks.md")]
+Templates and files are looked up next to the playbook and in its templates/ and files/ directories.
+Hosts need only sshd and a POSIX shell, not Python. See docs/playbooks.md for the modules and
+keywords.")]
 pub struct Args {
     /// Playbook file
     pub playbook: PathBuf,

@@ -16,19 +16,19 @@ use crate::report::style::Style;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs preflight -i inventory.yaml                  a table: hosts and checks
-  k3sup-rs preflight -i inventory.yaml | grep fsync     a line for each host and check
-  k3sup-rs preflight -i inventory.yaml --limit agent3   only this host, and what concerns all
-  k3sup-rs preflight -i inventory.yaml --output json    for programs
-  k3sup-rs preflight -i inventory.yaml --fix            mends what it can, then looks again
+  k3sup-rs preflight -i inventory.yaml                  show a table of hosts and checks
+  k3sup-rs preflight -i inventory.yaml | grep fsync     piped: one line per host and check
+  k3sup-rs preflight -i inventory.yaml --limit agent3   one host, plus the cluster-wide checks
+  k3sup-rs preflight -i inventory.yaml --output json    machine-readable output
+  k3sup-rs preflight -i inventory.yaml --fix            apply automatic fixes, then check again
 
-Looks and, without --fix, changes nothing that stays: a small file is written and removed to see how fast a
-disk is, and ports are listened on for a moment so that the other hosts can try them. --fix turns the memory
-control group of a Raspberry Pi on, without which K3s does not start, and restarts the machine.
-docs/preflight.md has all checks with their thresholds. `up` does the same for hosts that have no data yet.
+Without --fix, the checks make no lasting changes: they write and delete a small file to measure
+disk speed, and briefly listen on ports so that the other hosts can probe them. --fix enables the
+memory cgroup on a Raspberry Pi, which K3s requires, and reboots the machine. docs/preflight.md
+lists all checks and their thresholds. `up` runs the same checks on hosts that have no data yet.
 
-Ends with 0 when a cluster can come up, 2 when a host is not fit, 4 when one cannot be reached, 5 when
-settings differ, 6 when it would be refused: see docs/exit-codes.md.")]
+Exits with 0 if a cluster can be created, 2 if a host fails a check, 4 if a host is unreachable, 5
+if settings differ, and 6 if `up` would be refused as unsafe. See docs/exit-codes.md.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

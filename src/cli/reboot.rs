@@ -9,12 +9,13 @@ use crate::ops::maintenance::{RebootRequest, reboot};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs reboot -i inventory.yaml --check          which hosts need it
-  k3sup-rs reboot -i inventory.yaml                  those, one after another
+  k3sup-rs reboot -i inventory.yaml --check   show which hosts need a reboot
+  k3sup-rs reboot -i inventory.yaml           reboot those hosts, one at a time
   k3sup-rs reboot -i inventory.yaml --all --limit server2
 
-A host needs it when the system says so (`/run/reboot-required`, `needs-restarting`) or a newer kernel is installed.
-A server goes only when the others are enough without it, and the next one waits until it votes again.")]
+A host needs a reboot if the system says so (`/run/reboot-required`, `needs-restarting`) or a newer
+kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
+one waits until it is voting again.")]
 pub struct Args {
     /// Also reboot hosts that do not need it
     #[arg(long)]

@@ -14,13 +14,15 @@ pub(super) const REJOIN_WARNING: &str = "While the node is in the inventory, `k3
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs remove server3 -i inventory.yaml           the member, the node, its host's files
-  k3sup-rs remove agent2 -i inventory.yaml --check    what would be done
+  k3sup-rs remove server3 -i inventory.yaml          remove the member, the node and its files
+  k3sup-rs remove agent2 -i inventory.yaml --check   show what would be done
 
-The member and the node's record go, with them the claim on its name; the host, if it can be reached, is
-cleared of the node and ALL ITS DATA; load balancers and `server:` of the others no longer name it. It is
-refused when it would cost quorum. At the end it says which lines to take out of the inventory: as long
-as the node is there, `up` brings it back.")]
+Removes the member and the node's record, which frees the node's name. If the host is reachable, the
+node is uninstalled and ALL ITS DATA is deleted. The node is also removed from the load balancers
+and from the `server:` setting of the other nodes. The removal is refused if it would break quorum.
+
+Afterwards, the command prints the lines to delete from the inventory. While the node is listed
+there, `up` adds it back.")]
 pub struct Args {
     /// Node to remove
     pub node: String,

@@ -11,14 +11,15 @@ use crate::ops::membership::{ReplaceRequest, Replacement, replace};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs replace server2 -i inventory.yaml                    the same host, with fresh data
-  k3sup-rs replace server2 -i inventory.yaml --with 10.0.0.12   the same name on a new host
-  k3sup-rs replace server2 -i inventory.yaml --with server4     another host of the inventory
+  k3sup-rs replace server2 -i inventory.yaml                    same host, with fresh data
+  k3sup-rs replace server2 -i inventory.yaml --with 10.0.0.12   same name, on a new host
+  k3sup-rs replace server2 -i inventory.yaml --with server4     another host in the inventory
 
-The old member and node go, what data can be reached is set aside (not removed), and the new one joins as
-a learner and then votes. With another host, and the old one working, the new one joins first. Load
-balancers and `server:` of the others follow. It is refused when it would cost quorum. Killed in the
-middle: run it again.")]
+The old member and node are removed, and any reachable data is moved aside, not deleted. The new
+node joins as a learner and is then promoted to a voter. If the replacement is another host and the
+old node still works, the new node joins first. The load balancers and the `server:` setting of the
+other nodes are updated. The replacement is refused if it would break quorum. If the command is
+interrupted, run it again.")]
 pub struct Args {
     /// Node to replace
     pub node: String,

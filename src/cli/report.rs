@@ -22,8 +22,9 @@ const RUNS_MAX: usize = 20;
 Example:
   k3sup-rs report -i inventory.yaml -o cluster.html
 
-The page has the cluster's map, versions, certificates and snapshots with their dates, the last runs of this machine, and
-what the last failure drill (`k3sup-rs verify`) measured. It is one file and loads nothing.")]
+The report shows the cluster's topology, versions, certificates and snapshots with their dates, the
+recent runs from this machine, and the results of the last failure drill (`k3sup-rs verify`). It is
+a single file that loads no external resources.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

@@ -9,9 +9,9 @@ use crate::ops::reset::reset;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs reset -i inventory.yaml                  the whole cluster, with all its data
-  k3sup-rs reset -i inventory.yaml --limit agent2   one agent
-  k3sup-rs reset -i inventory.yaml --check          what would be removed
+  k3sup-rs reset -i inventory.yaml                  reset the whole cluster and delete all its data
+  k3sup-rs reset -i inventory.yaml --limit agent2   reset one agent
+  k3sup-rs reset -i inventory.yaml --check          show what would be removed
 
 The cluster's token and the client bundle stay on this machine.")]
 pub struct Args {

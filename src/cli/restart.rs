@@ -9,13 +9,14 @@ use crate::ops::maintenance::restart;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs restart -i inventory.yaml                   all nodes, the leader last
-  k3sup-rs restart -i inventory.yaml --check           in which order
-  k3sup-rs restart -i inventory.yaml --limit agents    only the agents
-  k3sup-rs restart -i inventory.yaml --limit server2   one server
+  k3sup-rs restart -i inventory.yaml                   restart all nodes, the leader last
+  k3sup-rs restart -i inventory.yaml --check           show the order
+  k3sup-rs restart -i inventory.yaml --limit agents    restart only the agents
+  k3sup-rs restart -i inventory.yaml --limit server2   restart one server
 
-A server is stopped only when the others are enough without it: voters, caught up, nobody joining. It
-hands leadership over first, and the next one waits until it votes again and has caught up.")]
+A server is stopped only if the cluster is safe without it: enough other voters are caught up, and
+no member is joining. The server transfers leadership first, and the next one waits until it is
+voting again and has caught up.")]
 pub struct Args {
     /// Run options
     #[command(flatten)]

@@ -13,18 +13,18 @@ use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, Re
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs restore --snapshot latest              the newest snapshot on any server or in S3
+  k3sup-rs restore --snapshot latest                          the newest snapshot on any server or in S3
   k3sup-rs restore --snapshot on-demand-server1-1790000000
-  k3sup-rs restore --snapshot ./snapshot.db       a file of this machine
-  k3sup-rs restore --snapshot backup.age --identity key.txt    a bundle from `snapshot fetch`
+  k3sup-rs restore --snapshot ./snapshot.db                   a local file
+  k3sup-rs restore --snapshot backup.age --identity key.txt   a bundle from `snapshot fetch`
   k3sup-rs restore --snapshot s3://bucket/folder/on-demand-server1-1790000000
-  k3sup-rs restore --snapshot latest --check      the checks and the plan; nothing is touched
-  k3sup-rs restore --resume                       go on with one that did not end
-  k3sup-rs restore --rollback                     bring back what was there before
+  k3sup-rs restore --snapshot latest --check                  only run the checks and show the plan
+  k3sup-rs restore --resume                                   resume an interrupted restore
+  k3sup-rs restore --rollback                                 roll back the last restore
 
-Everything that can be checked is checked while the cluster still runs. Then every server is fenced and
-stopped, one is restored, and the others join it with empty hands. Old data is moved aside on each
-server (server/db/etcd-old-*) and never removed.")]
+All checks run while the cluster is still up. Then every server is fenced and stopped, one is
+restored, and the others join it with an empty store. Old data is moved aside on each server
+(server/db/etcd-old-*) and never deleted.")]
 pub struct Args {
     /// Snapshot to restore: the name of one on a server or in S3, a local snapshot or bundle file,
     /// `s3://BUCKET/FOLDER/NAME`, or `latest`
@@ -54,12 +54,13 @@ pub struct Args {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs recover --check    which server would be kept, and what may be lost
-  k3sup-rs recover            ask, then do it
-  k3sup-rs recover --leave-out server2,server3    two of three servers are gone for good
+  k3sup-rs recover --check                       show which server is kept and what may be lost
+  k3sup-rs recover                               ask for confirmation, then recover
+  k3sup-rs recover --leave-out server2,server3   two of three servers are permanently lost
 
-For a cluster that lost its quorum and will not get it back. The server whose log goes furthest becomes
-the first of a new cluster; the others join it. Run it again when it did not end.")]
+Use this command when a cluster has permanently lost quorum. The server with the most recent log
+becomes the first member of a new cluster, and the others join it. If the command is interrupted,
+run it again.")]
 pub struct RecoverArgs {
     /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER", value_delimiter = ',')]

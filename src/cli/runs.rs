@@ -29,8 +29,9 @@ Examples:
   k3sup-rs runs ls --cluster prod --limit 5
   k3sup-rs runs ls --output json
 
-RESULT is ok, failed (with the exit code), running, or died: a run that was killed is run again, and does what is left.
-Journals are in $XDG_STATE_HOME/k3sup-rs/runs; a run that only checks has none.")]
+RESULT is ok, failed (with the exit code), running or died. A run that died was killed: run it again
+to finish the remaining work. Journals are stored in $XDG_STATE_HOME/k3sup-rs/runs. Runs with
+--check have no journal.")]
 pub struct Ls {
     /// Show only runs on this cluster
     #[arg(long, value_name = "NAME")]

@@ -34,12 +34,13 @@ pub struct Status {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs secrets-encrypt enable -i inventory.yaml          after `secrets-encryption: true` in `config` of the servers
+  k3sup-rs secrets-encrypt enable -i inventory.yaml                set `secrets-encryption: true` in the servers' `config` first
   k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml
-  k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml --check    what would be done
+  k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml --check   show what would be done
 
-Servers are restarted one after another, each when the others can do without it. Killed at any point: run it
-again. A snapshot of before has the Secrets as they were: docs/operations/secrets.md")]
+Servers are restarted one at a time, each only when the cluster is safe without it. If the command
+is interrupted, run it again. Earlier snapshots still contain the Secrets in their previous form.
+See docs/operations/secrets.md.")]
 pub struct Change {
     /// Run options
     #[command(flatten)]

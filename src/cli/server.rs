@@ -14,13 +14,14 @@ use super::snapshot_flags::SnapshotFlags;
 
 const EXAMPLES: &str = "\
 Examples:
-  k3sup-rs server --cluster-init                       the first server of a new cluster
-  k3sup-rs server -s https://10.0.0.11:6443 --token-file /etc/k3sup/token   another server
-  k3sup-rs server -c /etc/k3sup/config.yaml            everything from a file
+  k3sup-rs server --cluster-init                                            start the first server of a new cluster
+  k3sup-rs server -s https://10.0.0.11:6443 --token-file /etc/k3sup/token   join an existing cluster
+  k3sup-rs server -c /etc/k3sup/config.yaml                                 read all settings from a file
   k3sup-rs server --cluster-reset --cluster-reset-restore-path /path/to/snapshot
 
-Flags win over the configuration file (with its config.yaml.d), and that over the environment.
-With data on disk a server is the member it was: --cluster-init, --server and --token do not count.";
+Flags override the configuration file (and its config.yaml.d), which overrides the environment. A
+server with data on disk resumes its existing membership and ignores --cluster-init, --server and
+--token.";
 
 /// Run a server: a member of the replicated store with the etcd v3 API and the supervisor.
 #[derive(Debug, clap::Args)]

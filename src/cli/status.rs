@@ -15,9 +15,10 @@ use crate::report;
 #[command(after_help = "\
 Examples:
   k3sup-rs status -i inventory.yaml
-  k3sup-rs status -i inventory.yaml --watch      again every 2 seconds, with the load of each host
+  k3sup-rs status -i inventory.yaml --watch   refresh every 2 seconds and show each host's load
 
-Ends with 1 when the cluster has no quorum or its store has an alarm, and with 4 when no server answers.")]
+Exits with 1 if the cluster has no quorum or its store has an alarm, and with 4 if no server
+responds.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

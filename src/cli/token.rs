@@ -29,14 +29,17 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs token rotate -i inventory.yaml                          a new token is made
-  k3sup-rs token rotate -i inventory.yaml --new-token-file FILE    this one
-  k3sup-rs token rotate --data-dir /var/lib/k3sup < FILE           on a host: through its own node
+  k3sup-rs token rotate -i inventory.yaml                         generate a new token
+  k3sup-rs token rotate -i inventory.yaml --new-token-file FILE   use the token in FILE
+  k3sup-rs token rotate --data-dir /var/lib/k3sup < FILE          rotate through the local node
 
-The servers take it one after another; token files of servers, agents and this machine follow. No node is restarted, but those of
-K3s, which it wants: one server at a time behind health gates, then the agents. When the inventory itself has the token, change it
-there first, then run this. Killed at any point: run it again.
-Keep the old token with the snapshots that were taken with it: this machine does, beside the new one.")]
+The servers switch to the new token one at a time, and the token files on servers, agents and this
+machine are updated. Built-in nodes are not restarted. K3s requires a restart: one server at a time
+with health checks, then the agents. If the inventory contains the token, change it there first. If
+the command is interrupted, run it again.
+
+Keep the old token with the snapshots that were taken while it was in use. This machine stores it
+next to the new one.")]
 pub struct Rotate {
     /// Run options
     #[command(flatten)]
@@ -54,7 +57,7 @@ pub struct Rotate {
 #[command(after_help = "\
 Examples:
   k3sup-rs token show -i inventory.yaml
-  k3sup-rs token show -i inventory.yaml --path   where it is kept; keep a copy with your backups")]
+  k3sup-rs token show -i inventory.yaml --path   print the token file's path; back this file up")]
 pub struct Show {
     /// Cluster options
     #[command(flatten)]

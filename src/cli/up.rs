@@ -15,13 +15,13 @@ use crate::report::checks;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs up -i inventories/lab.yaml            a cluster on this machine, to try it out
-  k3sup-rs up -i inventory.yaml --check --diff   what would be changed, and why
-  k3sup-rs up -i inventory.yaml --limit agents   only the agents
-  k3sup-rs up -i inventory.yaml --check --quiet  for cron: silent, or a report and exit code 7
+  k3sup-rs up -i inventories/lab.yaml             create a local cluster to try it out
+  k3sup-rs up -i inventory.yaml --check --diff    show what would change, and why
+  k3sup-rs up -i inventory.yaml --limit agents    set up only the agents
+  k3sup-rs up -i inventory.yaml --check --quiet   for cron: silent, or a report and exit code 7
 
-Run it again whenever something is not as it should be: it looks, and does what is left. A server
-that lost its disk joins the others again; the cluster is never founded twice.")]
+The command is idempotent: run it again at any time to inspect the hosts and apply only what is
+missing. A server that lost its disk rejoins the others; the cluster is never initialized twice.")]
 pub struct Args {
     /// Run options
     #[command(flatten)]

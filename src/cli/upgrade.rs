@@ -10,16 +10,16 @@ use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs upgrade -i inventory.yaml                             to this very program
-  k3sup-rs upgrade -i inventory.yaml --to ./k3sup-rs-0.2.0       to another build of it
-  k3sup-rs upgrade -i inventory.yaml --to v1.36.3+k3s1           K3s, with `distribution: k3s`
-  k3sup-rs upgrade -i inventory.yaml --to v1.36                  its newest release of a minor, or `stable`
-  k3sup-rs upgrade -i inventory.yaml --to ./k3s --check          in which order
+  k3sup-rs upgrade -i inventory.yaml                         to the version of this binary
+  k3sup-rs upgrade -i inventory.yaml --to ./k3sup-rs-0.2.0   to another build of k3sup-rs
+  k3sup-rs upgrade -i inventory.yaml --to v1.36.3+k3s1       to a K3s version, with `distribution: k3s`
+  k3sup-rs upgrade -i inventory.yaml --to v1.36              to the newest K3s in a channel, such as `stable`
+  k3sup-rs upgrade -i inventory.yaml --to ./k3s --check      show the order
 
-Servers go one at a time behind gates, the leader last and after handing over; then agents in batches
-(K3s's are drained first). The previous binary stays beside the new one and is put back when a node does
-not come up. One minor version at a time, never back; a refusal says where to go first. Killed in the
-middle: run it again.")]
+Servers are upgraded one at a time with health checks, the leader last and after a leader transfer.
+Agents follow in batches; K3s agents are drained first. The previous binary is kept next to the new
+one and restored if a node fails to start. Skipping a minor version and downgrading are refused, and
+the error names the version to install first. If the command is interrupted, run it again.")]
 pub struct Args {
     /// Upgrade target: a local binary, or a K3s version or channel [default for K3s: the
     /// inventory's version, or the newest in its channel]

@@ -11,15 +11,20 @@ use crate::report;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs verify -i inventories/lab.yaml                 every server is stopped and killed in turn, the leader last
-  k3sup-rs verify -i inventories/lab.yaml --quorum-loss   too many are stopped at once: nothing is written, nothing is lost
-  k3sup-rs verify -i inventory.yaml --check               in which order
-  k3sup-rs verify -i inventory.yaml --seconds 30          each failure lasts half a minute
+  k3sup-rs verify -i inventories/lab.yaml                 stop and kill each server in turn, the leader last
+  k3sup-rs verify -i inventories/lab.yaml --quorum-loss   lose quorum; check that no write succeeds or is lost
+  k3sup-rs verify -i inventory.yaml --check               show the order
+  k3sup-rs verify -i inventory.yaml --seconds 30          make each failure last 30 seconds
 
-Of two or more load balancers each is stopped, too. It asks, except in a lab: an inventory whose hosts all have
-`ansible_connection: lab` or the variable `lab: true`. This machine must reach port 2379 of the servers, or with
-`distribution: k3s` their API, through which objects are written into the namespace k3sup-verify. What was stopped is
-started again, also after Ctrl-C and after a failure; after a kill, run this again, or `up`.")]
+If there are two or more load balancers, each is stopped too. The command asks for confirmation,
+except in a lab: an inventory whose hosts all have `ansible_connection: lab` or the variable `lab:
+true`.
+
+This machine must be able to reach port 2379 on the servers. With `distribution: k3s` it must reach
+their API server instead, and writes objects to the k3sup-verify namespace.
+
+Everything that was stopped is restarted, even after Ctrl-C or a failure. If the command is killed,
+run it again or run `up`.")]
 pub struct Args {
     /// Run options
     #[command(flatten)]

@@ -33,9 +33,9 @@ Examples:
   k3sup-rs etcdctl --endpoints=https://10.0.0.11:2379 --cacert ca.crt --cert c.crt --key c.key member list
   k3sup-rs etcdctl --user root user grant-role alice reader
 
-Without endpoints, on a server's host and as root, it asks that server. Variables are ETCDCTL_ and the
-flag in capitals: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER,
-ETCDCTL_PASSWORD.";
+Run as root on a server without --endpoints, the command connects to that server. These flags can
+also be set in the environment: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY,
+ETCDCTL_USER, ETCDCTL_PASSWORD.";
 
 /// Run etcdctl-compatible commands against a cluster.
 #[derive(Debug, clap::Args)]

@@ -20,10 +20,11 @@ use super::show::{Answer, Fields, Show};
 use super::{go, keys};
 use crate::output;
 
-const GRAMMAR: &str = r#"Three parts, each ended by an empty line:
-  comparisons   value("KEY") = "VALUE", mod("KEY") > "0"; create, mod, version or value, and =, !=, < or >
-  requests when all are true    get, put, del, as the commands of these names
-  requests when one is not
+const GRAMMAR: &str = r#"The input has three parts, each ended by an empty line:
+  comparisons        such as value("KEY") = "VALUE" or mod("KEY") > "0"
+                     targets: create, mod, version, value; operators: =, !=, <, >
+  success requests   get, put or del commands to run if all comparisons are true
+  failure requests   get, put or del commands to run otherwise
 
 Example:
   printf 'version("lock") = "0"\n\nput lock mine\n\nget lock\n\n' | k3sup-rs etcdctl txn"#;
@@ -104,7 +105,7 @@ fn part<T>(
 fn comparison(line: &str) -> Result<Compare, Failure> {
     let malformed = || {
         bad(format!("malformed comparison: {line}"))
-            .hint(r#"it is such as value("KEY") = "VALUE", with blanks around the operator"#)
+            .hint(r#"expected the form value("KEY") = "VALUE", with spaces around the operator"#)
     };
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
     let (key, rest) = go::quoted(rest).ok_or_else(malformed)?;

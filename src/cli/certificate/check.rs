@@ -31,9 +31,10 @@ enum Shape {
 Examples:
   k3sup-rs certificate check -i inventory.yaml
   k3sup-rs certificate check -i inventory.yaml --output json
-  k3sup-rs certificate check --data-dir /var/lib/k3sup       on a host: its own node
+  k3sup-rs certificate check --data-dir /var/lib/k3sup   check the local node only
 
-STATE is OK, WARNING (fewer than 120 days left) or EXPIRED. Ends with 1 when one is expired, with 4 when a host cannot be reached.")]
+STATE is OK, WARNING (fewer than 120 days left) or EXPIRED. Exits with 1 if a certificate has
+expired, and with 4 if a host is unreachable.")]
 pub struct Check {
     /// Cluster options
     #[command(flatten)]

@@ -21,10 +21,10 @@ Examples:
   k3sup-rs install --host HOST --user ubuntu --ssh-key $HOME/ec2-key.pem --cluster
   k3sup-rs install --ip 192.168.0.1 --k3s-extra-args '--disable traefik'
   k3sup-rs install --ip 192.168.0.1 --skip-install --merge --local-path $HOME/.kube/config --context home
-  k3sup-rs install --local                       on this machine
+  k3sup-rs install --local   install on this machine
 
-Then `k3sup-rs join` adds servers and agents. Run again, it changes only what is said in another way. For several hosts
-at once, an inventory and `k3sup-rs up`.")]
+Add servers and agents afterwards with `k3sup-rs join`. Running the command again applies only the
+options that changed. To set up several hosts at once, use an inventory and `k3sup-rs up`.")]
 pub struct Args {
     #[command(flatten)]
     login: Login,

@@ -19,9 +19,10 @@ use crate::ops::{adopt, cluster_state};
 #[command(after_help = "\
 Examples:
   k3sup-rs join --ip 192.168.0.101 --server-ip 192.168.0.100 --user ubuntu
-  k3sup-rs join --ip 192.168.0.102 --server-ip 192.168.0.100 --user ubuntu --server     one more server
+  k3sup-rs join --ip 192.168.0.102 --server-ip 192.168.0.100 --user ubuntu --server   add a server
 
-The server is asked over SSH for its cluster: the new node gets its version, its settings and its token.")]
+The cluster's version, settings and token are read from the existing server over SSH and applied to
+the new node.")]
 pub struct Args {
     #[command(flatten)]
     login: Login,

@@ -15,7 +15,7 @@ use crate::ops::node_token;
 Example:
   k3sup-rs node-token --ip 192.168.0.100 --user ubuntu > token.txt
 
-Whoever has the token can join the cluster.")]
+Anyone who has the token can join the cluster.")]
 pub struct Args {
     #[command(flatten)]
     login: Login,

@@ -34,7 +34,7 @@ pub struct Hold {
 Examples:
   k3sup-rs snapshot save -i inventory.yaml
   k3sup-rs snapshot save -i inventory.yaml --name before-upgrade --on server2
-  k3sup-rs snapshot save -i inventory.yaml --all           one on each server")]
+  k3sup-rs snapshot save -i inventory.yaml --all   one snapshot on each server")]
 pub struct Save {
     #[command(flatten)]
     pub(super) common: Common,
@@ -61,7 +61,8 @@ Examples:
   k3sup-rs snapshot ls -i inventory.yaml
   k3sup-rs snapshot ls -i inventory.yaml --output json
 
-VERIFIED says how long ago a file was read to its end and found right, and NO when it was not yet.")]
+VERIFIED shows how long ago the file last passed a full integrity check, or NO if it has not been
+checked.")]
 pub struct Ls {
     #[command(flatten)]
     pub(super) common: Common,
@@ -71,11 +72,12 @@ pub struct Ls {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs snapshot verify -i inventory.yaml               the newest of each place
+  k3sup-rs snapshot verify -i inventory.yaml   the newest in each location
   k3sup-rs snapshot verify on-demand-server1-1755900000 -i inventory.yaml
   k3sup-rs snapshot verify --all -i inventory.yaml
 
-Servers read their own files; what is in S3 is fetched and read here. Ends with 1 when one is not right.")]
+Servers verify their own files. Snapshots in S3 are downloaded and verified on this machine. Exits
+with 1 if a snapshot is damaged.")]
 pub struct Verify {
     /// Snapshot names [default: the newest in each location]
     pub(super) names: Vec<String>,
@@ -105,11 +107,12 @@ pub struct Rm {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs snapshot prune -i inventory.yaml                as many stay as the inventory says
+  k3sup-rs snapshot prune -i inventory.yaml   use the inventory's retention
   k3sup-rs snapshot prune --keep 3 -i inventory.yaml --check
   k3sup-rs snapshot prune --keep 1 --name before-upgrade -i inventory.yaml
 
-Counts for each server by itself, on its disk and in S3: no server's snapshots push out another's.")]
+Retention is counted separately for each server, on disk and in S3, so one server's snapshots never
+displace another's.")]
 pub struct Prune {
     /// Number of snapshots to keep per server [default: the inventory's retention, otherwise 5]
     #[arg(long, value_name = "COUNT")]
@@ -143,11 +146,12 @@ pub(super) struct How {
 #[command(after_help = "\
 Examples:
   k3sup-rs snapshot fetch latest -i inventory.yaml -o backup.age --recipient age1…
-  k3sup-rs snapshot fetch on-demand-server1-1755900000 -i inventory.yaml -o backup.age   asks for a passphrase
+  k3sup-rs snapshot fetch on-demand-server1-1755900000 -i inventory.yaml -o backup.age   prompt for a passphrase
   k3sup-rs snapshot fetch latest -i inventory.yaml -o plain.snap --plain
 
-A bundle holds the snapshot, what is known of it and of its cluster, and the token. Without the token
-a snapshot of K3s is of no use; who has both has the cluster: it is always encrypted.")]
+A bundle contains the snapshot, metadata about the snapshot and its cluster, and the token. A K3s
+snapshot cannot be restored without the token, and anyone with both controls the cluster, so bundles
+are always encrypted.")]
 pub struct Fetch {
     /// Name of the snapshot, or `latest`
     pub(super) name: String,
@@ -182,10 +186,10 @@ pub(super) struct SealKey {
 #[command(after_help = "\
 Examples:
   k3sup-rs snapshot push backup.age -i inventory.yaml --identity key.txt
-  k3sup-rs snapshot push backup.age -i inventory.yaml --to server2      asks for the passphrase
+  k3sup-rs snapshot push backup.age -i inventory.yaml --to server2   prompt for the passphrase
   k3sup-rs snapshot push plain.snap -i inventory.yaml --as on-demand-server1-1755900000
 
-A bundle's token is kept for the cluster when none is known here yet.")]
+If no token is stored for the cluster on this machine yet, the bundle's token is saved.")]
 pub struct Push {
     /// Bundle or snapshot file
     pub(super) file: PathBuf,

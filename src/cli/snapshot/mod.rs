@@ -18,9 +18,9 @@ pub use crate::ops::snapshot::{SnapshotSettings, settings};
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs snapshot save -i inventory.yaml                  on the leader's host, or the first server that can
-  k3sup-rs snapshot ls -i inventory.yaml                    all servers and S3 in one table
-  k3sup-rs snapshot verify -i inventory.yaml                read the newest of each place to its end
+  k3sup-rs snapshot save -i inventory.yaml     on the leader, or the first available server
+  k3sup-rs snapshot ls -i inventory.yaml       list all servers and S3 in one table
+  k3sup-rs snapshot verify -i inventory.yaml   verify the newest in each location
   k3sup-rs snapshot fetch latest -i inventory.yaml -o backup.age --recipient age1…
   k3sup-rs snapshot push backup.age -i inventory.yaml --identity key.txt
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml
