@@ -9,42 +9,44 @@ use super::target::Target;
 use crate::ops::defrag::{Defrag, DefragRequest};
 use crate::report;
 
-/// Which cluster, and how patient to be.
+/// Arguments of `defrag`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs defrag -i inventory.yaml --check          each member's size and quota; changes nothing
-  k3sup-rs defrag -i inventory.yaml                  repair a full store, or shrink one that has grown
+  k3sup-rs defrag -i inventory.yaml --check   show each member's size and quota
+  k3sup-rs defrag -i inventory.yaml           repair a full store, or shrink a large one
   k3sup-rs defrag -i inventory.yaml --yes --output json
 
-Drops the store's history, defragments one member at a time with the leader last, and clears the NOSPACE
-alarm. No key is deleted. It also works while K3s keeps crashing because the store is full.
+Compacts the store's history, defragments one member at a time with the leader last, and clears the
+NOSPACE alarm. No key is deleted. This also works while K3s keeps crashing because the store is
+full.
 
-Ends with 1 when the live data alone fills the quota, and with 6 when it would not be safe.")]
+Exits with 1 if the live data alone fills the quota, and with 6 if the operation would be unsafe.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// How long to retry each step while a member is unavailable
+    /// Time to keep retrying each step while a member is unavailable
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
-    /// Go on although a voting member is down
+    /// Continue even if a voting member is down
     #[arg(long)]
     force: bool,
-    /// Only show the members and what would be done; ends with 7
+    /// Only show the members and the planned steps, and exit with 7
     #[arg(long, short = 'C')]
     check: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Take the lock although another operator holds it
+    /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     break_lock: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Inspects the members, asks, and repairs the store under the cluster's lock.
+/// Inspects the members, asks for confirmation, and repairs the store while holding the cluster
+/// lock.
 pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.check = args.check;

@@ -1,4 +1,4 @@
-//! `k3sup-rs doctor`: what is wrong with a living cluster, why most likely, and what to do.
+//! `k3sup-rs doctor`: diagnoses a running cluster and suggests likely causes and fixes.
 
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -10,34 +10,34 @@ use crate::ops::preflight::doctor;
 use crate::report;
 use crate::report::style::Style;
 
-/// Which cluster, and how to show what was found.
+/// Arguments of `doctor`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs doctor -i inventory.yaml                  what is wrong, and what to do about it
-  k3sup-rs doctor -i inventory.yaml --all            with all that is fine
-  k3sup-rs doctor -i inventory.yaml --output json    for programs
+  k3sup-rs doctor -i inventory.yaml                 show problems and suggested fixes
+  k3sup-rs doctor -i inventory.yaml --all           also show the checks that passed
+  k3sup-rs doctor -i inventory.yaml --output json   machine-readable output
 
-All that `preflight` looks at, and the cluster itself: quorum, members, learners, lag, changes of the
-leader, alarms, quota, certificates, and the counters of each member. Each finding has the value that was
-measured, the likely cause, why it matters, and the command to run now.
+Runs all `preflight` checks, then checks the cluster itself: quorum, members, learners, lag, leader
+changes, alarms, quota, certificates and each member's counters. Each finding shows the measured
+value, the likely cause, the impact and the command to run.
 
-Ends with 0 when nothing is bad (there may be warnings), else with 1.")]
+Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Only these hosts: a pattern such as `agents`, `server1,server2` or `all:!agent3`
+    /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
     #[arg(long, short)]
     limit: Option<String>,
-    /// Show also what is as it should be
+    /// Also show the checks that passed
     #[arg(long, short)]
     all: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Looks, and tells what is wrong.
+/// Runs the checks and prints the findings.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;

@@ -1,38 +1,39 @@
-//! `k3sup-rs os upgrade`: packages and kernels of all hosts, one at a time, without an outage.
+//! `k3sup-rs os upgrade`: upgrades packages and kernels, one host at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
 
 use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
-/// What to do with the operating system.
+/// Subcommands of `os`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Upgrade packages and kernels, one host at a time, and reboot those that need it
     Upgrade(Upgrade),
 }
 
-/// Which hosts, and how.
+/// Arguments of `os upgrade`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs os upgrade -i inventory.yaml --check      which hosts have something to upgrade
-  k3sup-rs os upgrade -i inventory.yaml              one after another, with reboots where they are needed
-  k3sup-rs os upgrade -i inventory.yaml --no-reboot  `k3sup-rs reboot` does that later
+  k3sup-rs os upgrade -i inventory.yaml --check       show which hosts have upgrades
+  k3sup-rs os upgrade -i inventory.yaml               upgrade one host at a time, rebooting if needed
+  k3sup-rs os upgrade -i inventory.yaml --no-reboot   reboot later with `k3sup-rs reboot`
 
-With apt, dnf and apk. A host with nothing to do is left alone. The first one that does not come back ends it.")]
+Supports apt, dnf and apk. Hosts that are up to date are skipped. The run stops at the first host
+that does not come back.")]
 pub struct Upgrade {
-    /// Reboot no host
+    /// Do not reboot any host
     #[arg(long)]
     no_reboot: bool,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
 }
 
-/// Asks, then upgrades.
+/// Asks for confirmation, then upgrades the hosts.
 pub async fn run(command: Command) -> Result<(), Failure> {
     let Command::Upgrade(args) = command;
     upgrade_os(&args.run.context(), OsUpgradeRequest { no_reboot: args.no_reboot }).await?;
-    playbook::next(&args.run, "The nodes are up. To look at them:", "status")
+    playbook::next(&args.run, "The nodes are up. To check them:", "status")
 }

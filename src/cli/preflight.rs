@@ -12,44 +12,44 @@ use crate::ops::preflight::{PreflightRequest, preflight};
 use crate::report;
 use crate::report::style::Style;
 
-/// Which hosts, and how to show what was found.
+/// Arguments of `preflight`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs preflight -i inventory.yaml                  a table: hosts and checks
-  k3sup-rs preflight -i inventory.yaml | grep fsync     a line for each host and check
-  k3sup-rs preflight -i inventory.yaml --limit agent3   only this host, and what concerns all
-  k3sup-rs preflight -i inventory.yaml --output json    for programs
-  k3sup-rs preflight -i inventory.yaml --fix            mends what it can, then looks again
+  k3sup-rs preflight -i inventory.yaml                  show a table of hosts and checks
+  k3sup-rs preflight -i inventory.yaml | grep fsync     piped: one line per host and check
+  k3sup-rs preflight -i inventory.yaml --limit agent3   one host, plus the cluster-wide checks
+  k3sup-rs preflight -i inventory.yaml --output json    machine-readable output
+  k3sup-rs preflight -i inventory.yaml --fix            apply automatic fixes, then check again
 
-Looks and, without --fix, changes nothing that stays: a small file is written and removed to see how fast a
-disk is, and ports are listened on for a moment so that the other hosts can try them. --fix turns the memory
-control group of a Raspberry Pi on, without which K3s does not start, and restarts the machine.
-docs/preflight.md has all checks with their thresholds. `up` does the same for hosts that have no data yet.
+Without --fix, the checks make no lasting changes: they write and delete a small file to measure
+disk speed, and briefly listen on ports so that the other hosts can probe them. --fix enables the
+memory cgroup on a Raspberry Pi, which K3s requires, and reboots the machine. docs/preflight.md
+lists all checks and their thresholds. `up` runs the same checks on hosts that have no data yet.
 
-Ends with 0 when a cluster can come up, 2 when a host is not fit, 4 when one cannot be reached, 5 when
-settings differ, 6 when it would be refused: see docs/exit-codes.md.")]
+Exits with 0 if a cluster can be created, 2 if a host fails a check, 4 if a host is unreachable, 5
+if settings differ, and 6 if `up` would be refused as unsafe. See docs/exit-codes.md.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Only these hosts: a pattern such as `agents`, `server1,server2` or `all:!agent3`
+    /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
     #[arg(long, short)]
     limit: Option<String>,
-    /// End well in spite of what `up --force` would go past
+    /// Succeed despite findings that `up --force` would override
     #[arg(long)]
     force: bool,
-    /// Mend what can be mended from here, then look again; asks before it restarts a machine
+    /// Fix what can be fixed automatically, then check again; asks before rebooting a host
     #[arg(long)]
     fix: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short, requires = "fix")]
     yes: bool,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
 }
 
-/// Looks and shows.
+/// Runs the checks and prints the findings.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;
@@ -78,22 +78,22 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
     let message = format!("{} would stop `up`", report::checks::count(stopping.len(), "finding"));
     let mut failure = Failure::new(exit_code(&stopping), message)
-        .hint("nothing was changed on any host; mend what is named above and look again");
+        .hint("nothing was changed on any host; fix the problems above and check again");
     if stopping.iter().all(|finding| finding.forceable) {
-        failure = failure.hint("`up --force` goes on all the same");
+        failure = failure.hint("use `up --force` to continue anyway");
     }
     Err(failure)
 }
 
-/// What programs read.
+/// The JSON output.
 #[derive(Serialize)]
 struct Report<'a> {
-    /// Nothing stops a run.
+    /// Whether no finding would stop a run.
     ok: bool,
     findings: &'a [Finding],
 }
 
-/// Prints the findings for programs.
+/// Prints the findings as JSON.
 pub(super) fn json(findings: &[Finding], force: bool) -> Result<(), Failure> {
     let ok = !findings.iter().any(|finding| finding.stops(force));
     output::json(&Report { ok, findings })
