@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::ini::Dialect;
 use k3sup_rs_ansible::inventory::HostKeys;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::Asked;
@@ -136,17 +137,11 @@ fn is_yes(text: &str) -> bool {
 
 /// Parses a file in Ansible's INI format into a map from `section.key` to value.
 fn settings(text: &str) -> BTreeMap<String, String> {
-    let mut section = String::new();
     let mut settings = BTreeMap::new();
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.split(']').next()) {
-            name.trim().clone_into(&mut section);
-        } else if !line.starts_with(['#', ';'])
-            && let Some((key, value)) = line.split_once('=')
-        {
-            // Only a semicolon after a space starts an inline comment.
-            let value = value.split(" ;").next().unwrap_or_default().trim();
-            settings.insert(format!("{section}.{}", key.trim()), value.to_owned());
+    for section in Dialect::CONFIG.parse(text) {
+        let name = section.name.unwrap_or_default();
+        for (key, value) in section.entries {
+            settings.insert(format!("{name}.{key}"), value);
         }
     }
     settings

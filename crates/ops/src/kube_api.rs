@@ -36,13 +36,7 @@ pub(crate) fn client(kubeconfig: &Json) -> Result<reqwest::Client, String> {
         key: Secret::new(data("/users/0/user/client-key-data")?),
     };
     let tls = tls::client(&ca, Some(&pair), &[]).map_err(|error| error.to_string())?;
-    reqwest::Client::builder()
-        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
-        .http1_only()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .build()
-        .map_err(|error| chain(&error))
+    k3sup_rs_http::direct_builder(Arc::unwrap_or_clone(tls)).build().map_err(|error| chain(&error))
 }
 
 impl Api {

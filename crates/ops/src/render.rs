@@ -9,7 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Wish, preview};
+use k3sup_rs_runner::{Found, Wish, preview};
 use serde_json::json;
 
 use crate::playbook_run::Purpose;
@@ -128,7 +128,7 @@ pub fn render(
     let template = distribution.template(request.file, host.role());
     let wish = Wish { host: &host.name, template: &template, vars, secrets: request.with_token };
     let shown = preview(&fleet, &context.library(Purpose::Up), wish)?;
-    if shown.origin != "built in" {
+    if shown.origin != Found::BUILT_IN {
         context.warning(&format!("note: the template is {}", shown.origin));
     }
     if request.file.joins() {
@@ -144,8 +144,9 @@ pub fn render(
 fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
     if !distribution::describe(inventory.distribution).has_kubernetes {
         let message = "snapshot-monitor is for `distribution: k3s`";
-        return Err(Failure::new(ExitCode::BadInput, message)
-            .hint("built-in nodes report their snapshot status themselves: see `status` or /metrics"));
+        return Err(Failure::new(ExitCode::BadInput, message).hint(
+            "built-in nodes report their snapshot status themselves: see `status` or /metrics",
+        ));
     }
     snapshot::settings(inventory).map(drop)
 }
@@ -204,8 +205,9 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
         return Ok(known.unwrap_or_default());
     }
     let Some(secret) = known else {
-        return Err(Failure::new(ExitCode::BadInput, "the cluster has no token yet")
-            .hint("`k3sup-rs up` generates one, or pass your own: -e @FILE with `token: …` in it"));
+        return Err(Failure::new(ExitCode::BadInput, "the cluster has no token yet").hint(
+            "`k3sup-rs up` generates one, or pass your own: -e @FILE with `token: …` in it",
+        ));
     };
     let parsed = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("invalid token: {error}")))?;
@@ -231,9 +233,10 @@ fn warn(context: &Context, request: &RenderRequest, host: &str) {
                  machine; rotate the token when you can",
         );
     } else {
-        context
-            .warning("note: the token is not in the output; the header explains where the machine \
-                 looks for it");
+        context.warning(
+            "note: the token is not in the output; the header explains where the machine \
+                 looks for it",
+        );
     }
     if request.first {
         context.warning(&format!(

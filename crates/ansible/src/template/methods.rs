@@ -163,9 +163,9 @@ fn list(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
             Ok(Value::from(items_of(value)?.iter().filter(|known| *known == item).count()))
         }
         "copy" => items_of(value).map(Value::from),
-        _ if CHANGING.contains(&method) => Err(invalid(format!(
-            "a list {IMMUTABLE} with `.{method}()`; use `+ […]` or a filter"
-        ))),
+        _ if CHANGING.contains(&method) => {
+            Err(invalid(format!("a list {IMMUTABLE} with `.{method}()`; use `+ […]` or a filter")))
+        }
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }
 }

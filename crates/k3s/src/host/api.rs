@@ -110,8 +110,7 @@ impl Endpoint {
             key: Secret::new(pem(user, "client-key")?),
         };
         let tls = tls::client(&pem(cluster, "certificate-authority")?, Some(&pair), &[]).ok()?;
-        let client = k3sup_rs_http::direct_builder(Arc::unwrap_or_clone(tls))
-            .timeout(TIMEOUT);
+        let client = k3sup_rs_http::direct_builder(Arc::unwrap_or_clone(tls)).timeout(TIMEOUT);
         let url = cluster.get("server")?.as_str()?.trim_end_matches('/').to_owned();
         Some(Self { client: client.build().ok()?, url })
     }

@@ -70,9 +70,7 @@ impl Connector {
         } else if !config.proxy.is_empty() {
             bucket = bucket.proxy(reqwest::Proxy::all(&config.proxy).map_err(bad)?);
         }
-        let cloud = k3sup_rs_http::builder(tls)
-            .connect_timeout(CLOUD_TIMEOUT)
-            .no_proxy();
+        let cloud = k3sup_rs_http::builder(tls).connect_timeout(CLOUD_TIMEOUT).no_proxy();
         let line = |http: reqwest::ClientBuilder, patience: Duration| {
             let region = config.region.clone();
             http.build().map(|http| Line { http, patience, region }).map_err(bad)
