@@ -1,31 +1,32 @@
-//! `k3sup-rs reboot`: the hosts that need it, one at a time, without an outage.
+//! `k3sup-rs reboot`: reboots the hosts that need it, one at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
 
 use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{RebootRequest, reboot};
 
-/// Which hosts, and how.
+/// Arguments of `reboot`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs reboot -i inventory.yaml --check          which hosts need it
-  k3sup-rs reboot -i inventory.yaml                  those, one after another
+  k3sup-rs reboot -i inventory.yaml --check   show which hosts need a reboot
+  k3sup-rs reboot -i inventory.yaml           reboot those hosts, one at a time
   k3sup-rs reboot -i inventory.yaml --all --limit server2
 
-A host needs it when the system says so (`/run/reboot-required`, `needs-restarting`) or a newer kernel is installed.
-A server goes only when the others are enough without it, and the next one waits until it votes again.")]
+A host needs a reboot if the system says so (`/run/reboot-required`, `needs-restarting`) or a newer
+kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
+one waits until it is voting again.")]
 pub struct Args {
-    /// Also hosts that do not need it
+    /// Also reboot hosts that do not need it
     #[arg(long)]
     all: bool,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     run: RunArgs,
 }
 
-/// Asks, then reboots.
+/// Asks for confirmation, then reboots the hosts.
 pub async fn run(args: Args) -> Result<(), Failure> {
     reboot(&args.run.context(), RebootRequest { all: args.all }).await?;
-    playbook::next(&args.run, "The nodes are up. To look at them:", "status")
+    playbook::next(&args.run, "The nodes are up. To check them:", "status")
 }

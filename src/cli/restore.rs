@@ -9,64 +9,66 @@ use super::playbook::RunArgs;
 use super::snapshot::BundleKey;
 use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 
-/// What to restore, and how.
+/// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs restore --snapshot latest              the newest snapshot on any server or in S3
+  k3sup-rs restore --snapshot latest                          the newest snapshot on any server or in S3
   k3sup-rs restore --snapshot on-demand-server1-1790000000
-  k3sup-rs restore --snapshot ./snapshot.db       a file of this machine
-  k3sup-rs restore --snapshot backup.age --identity key.txt    a bundle from `snapshot fetch`
+  k3sup-rs restore --snapshot ./snapshot.db                   a local file
+  k3sup-rs restore --snapshot backup.age --identity key.txt   a bundle from `snapshot fetch`
   k3sup-rs restore --snapshot s3://bucket/folder/on-demand-server1-1790000000
-  k3sup-rs restore --snapshot latest --check      the checks and the plan; nothing is touched
-  k3sup-rs restore --resume                       go on with one that did not end
-  k3sup-rs restore --rollback                     bring back what was there before
+  k3sup-rs restore --snapshot latest --check                  only run the checks and show the plan
+  k3sup-rs restore --resume                                   resume an interrupted restore
+  k3sup-rs restore --rollback                                 roll back the last restore
 
-Everything that can be checked is checked while the cluster still runs. Then every server is fenced and
-stopped, one is restored, and the others join it with empty hands. Old data is moved aside on each
-server (server/db/etcd-old-*) and never removed.")]
+All checks run while the cluster is still up. Then every server is fenced and stopped, one is
+restored, and the others join it with an empty store. Old data is moved aside on each server
+(server/db/etcd-old-*) and never deleted.")]
 pub struct Args {
-    /// Name of a snapshot on a server or in S3, a snapshot or bundle on this machine, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    /// Snapshot to restore: the name of one on a server or in S3, a local snapshot or bundle file,
+    /// `s3://BUCKET/FOLDER/NAME`, or `latest`
     #[arg(long, short, value_name = "NAME|FILE|S3-URL|latest", required_unless_present_any = ["resume", "rollback"])]
     pub snapshot: Option<String>,
-    /// The server that is restored first [default: the one that has the snapshot, or the first one]
+    /// Server to restore first [default: the one that has the snapshot, otherwise the first server]
     #[arg(long, value_name = "SERVER")]
     pub to: Option<String>,
-    /// Go on without this server, which cannot be reached; may be repeated
+    /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER")]
     pub leave_out: Vec<String>,
-    /// Go on with a restore that did not end, and take in servers that came back with old data
+    /// Resume an interrupted restore, and rejoin servers that came back with old data
     #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to", "identity", "passphrase_file"])]
     pub resume: bool,
-    /// Bring back what was there before the last restore
+    /// Roll back to the data from before the last restore
     #[arg(long, conflicts_with_all = ["snapshot", "to", "identity", "passphrase_file"])]
     pub rollback: bool,
-    /// The key of a bundle
+    /// Bundle decryption options
     #[command(flatten)]
     pub key: BundleKey,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// How to recover.
+/// Arguments of `recover`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs recover --check    which server would be kept, and what may be lost
-  k3sup-rs recover            ask, then do it
-  k3sup-rs recover --leave-out server2,server3    two of three servers are gone for good
+  k3sup-rs recover --check                       show which server is kept and what may be lost
+  k3sup-rs recover                               ask for confirmation, then recover
+  k3sup-rs recover --leave-out server2,server3   two of three servers are permanently lost
 
-For a cluster that lost its quorum and will not get it back. The server whose log goes furthest becomes
-the first of a new cluster; the others join it. Run it again when it did not end.")]
+Use this command when a cluster has permanently lost quorum. The server with the most recent log
+becomes the first member of a new cluster, and the others join it. If the command is interrupted,
+run it again.")]
 pub struct RecoverArgs {
-    /// Go on without this server, which cannot be reached; may be repeated
+    /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER", value_delimiter = ',')]
     pub leave_out: Vec<String>,
-    /// Keep this server's data, not that of the one whose log goes furthest
+    /// Keep this server's data instead of that of the server with the most recent log
     #[arg(long, value_name = "SERVER")]
     pub from: Option<String>,
-    /// How to run
+    /// Run options
     #[command(flatten)]
     pub run: RunArgs,
 }
@@ -134,15 +136,15 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
 fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
     match outcome {
         RestoreOutcome::NothingToResume => {
-            output::line("no restore is under way, and no server has data of a replaced cluster")
+            output::line("no restore is in progress, and no server has data from a replaced cluster")
         }
-        RestoreOutcome::AlreadyDone => output::line("nothing is left to be done"),
+        RestoreOutcome::AlreadyDone => output::line("nothing left to do"),
         RestoreOutcome::Planned => {
             Err(Failure::new(ExitCode::WouldChange, "a run would change something"))
         }
         RestoreOutcome::Done { .. } if format == Format::Json => Ok(()),
         RestoreOutcome::Done { operation: Operation::Rollback, .. } => {
-            output::line("what was there before is back")
+            output::line("rolled back to the previous data")
         }
         RestoreOutcome::Done { backup_directory: None, .. } => output::line("done"),
         RestoreOutcome::Done { backup_directory: Some(directory), .. } => output::line(&format!(

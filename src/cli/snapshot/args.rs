@@ -10,83 +10,85 @@ use crate::cli::target::Target;
 use crate::ops::Context;
 use crate::ops::snapshot::KeySource;
 
-/// Which cluster, and how to show what was done.
+/// Options shared by all `snapshot` subcommands.
 #[derive(Debug, clap::Args)]
 pub struct Common {
     #[command(flatten)]
     pub(super) target: Target,
-    /// How to show it
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: Format,
 }
 
-/// What verbs have that change something.
+/// Lock options of the subcommands that make changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Hold {
-    /// Take the lock although another operator holds it
+    /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     pub(super) break_lock: bool,
 }
 
-/// How a snapshot is taken.
+/// Arguments of `snapshot save`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   k3sup-rs snapshot save -i inventory.yaml
   k3sup-rs snapshot save -i inventory.yaml --name before-upgrade --on server2
-  k3sup-rs snapshot save -i inventory.yaml --all           one on each server")]
+  k3sup-rs snapshot save -i inventory.yaml --all   one snapshot on each server")]
 pub struct Save {
     #[command(flatten)]
     pub(super) common: Common,
-    /// What its name begins with; the server's name and the time follow
+    /// Name prefix; the server name and a timestamp are appended
     #[arg(long, default_value = "on-demand")]
     pub(super) name: String,
-    /// On this server
+    /// Take the snapshot on this server
     #[arg(long, value_name = "SERVER")]
     pub(super) on: Option<String>,
-    /// On every server
+    /// Take a snapshot on every server
     #[arg(long, conflicts_with = "on")]
     pub(super) all: bool,
-    /// Only say what would be done; ends with 7
+    /// Only show what would be done, and exit with 7
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
     pub(super) hold: Hold,
 }
 
-/// Which cluster.
+/// Arguments of `snapshot ls`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   k3sup-rs snapshot ls -i inventory.yaml
   k3sup-rs snapshot ls -i inventory.yaml --output json
 
-VERIFIED says how long ago a file was read to its end and found right, and NO when it was not yet.")]
+VERIFIED shows how long ago the file last passed a full integrity check, or NO if it has not been
+checked.")]
 pub struct Ls {
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// Which snapshots are read.
+/// Arguments of `snapshot verify`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs snapshot verify -i inventory.yaml               the newest of each place
+  k3sup-rs snapshot verify -i inventory.yaml   the newest in each location
   k3sup-rs snapshot verify on-demand-server1-1755900000 -i inventory.yaml
   k3sup-rs snapshot verify --all -i inventory.yaml
 
-Servers read their own files; what is in S3 is fetched and read here. Ends with 1 when one is not right.")]
+Servers verify their own files. Snapshots in S3 are downloaded and verified on this machine. Exits
+with 1 if a snapshot is damaged.")]
 pub struct Verify {
-    /// Their names [default: the newest of each place]
+    /// Snapshot names [default: the newest in each location]
     pub(super) names: Vec<String>,
-    /// All of them
+    /// Verify all snapshots
     #[arg(long, conflicts_with = "names")]
     pub(super) all: bool,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// Which ones go.
+/// Arguments of `snapshot rm`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -94,27 +96,28 @@ Examples:
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml --from s3 --yes
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml --check")]
 pub struct Rm {
-    /// Their names
+    /// Snapshot names
     #[arg(required = true)]
     pub(super) names: Vec<String>,
     #[command(flatten)]
     pub(super) how: How,
 }
 
-/// Which ones stay.
+/// Arguments of `snapshot prune`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs snapshot prune -i inventory.yaml                as many stay as the inventory says
+  k3sup-rs snapshot prune -i inventory.yaml   use the inventory's retention
   k3sup-rs snapshot prune --keep 3 -i inventory.yaml --check
   k3sup-rs snapshot prune --keep 1 --name before-upgrade -i inventory.yaml
 
-Counts for each server by itself, on its disk and in S3: no server's snapshots push out another's.")]
+Retention is counted separately for each server, on disk and in S3, so one server's snapshots never
+displace another's.")]
 pub struct Prune {
-    /// How many of each server stay [default: the inventory's, else 5]
+    /// Number of snapshots to keep per server [default: the inventory's retention, otherwise 5]
     #[arg(long, value_name = "COUNT")]
     pub(super) keep: Option<usize>,
-    /// What their names begin with [default: that of scheduled ones]
+    /// Name prefix of the snapshots to prune [default: the prefix of scheduled snapshots]
     #[arg(long)]
     pub(super) name: Option<String>,
     #[command(flatten)]
@@ -125,94 +128,95 @@ pub struct Prune {
 pub(super) struct How {
     #[command(flatten)]
     pub(super) common: Common,
-    /// Only from this server, or `s3`
+    /// Delete only from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
-    /// Only say what would go; ends with 7 when something would
+    /// Only show what would be deleted; exits with 7 if there is anything
     #[arg(long, short = 'C')]
     pub(super) check: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,
     #[command(flatten)]
     pub(super) hold: Hold,
 }
 
-/// Which snapshot, and where to.
+/// Arguments of `snapshot fetch`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   k3sup-rs snapshot fetch latest -i inventory.yaml -o backup.age --recipient age1…
-  k3sup-rs snapshot fetch on-demand-server1-1755900000 -i inventory.yaml -o backup.age   asks for a passphrase
+  k3sup-rs snapshot fetch on-demand-server1-1755900000 -i inventory.yaml -o backup.age   prompt for a passphrase
   k3sup-rs snapshot fetch latest -i inventory.yaml -o plain.snap --plain
 
-A bundle holds the snapshot, what is known of it and of its cluster, and the token. Without the token
-a snapshot of K3s is of no use; who has both has the cluster: it is always encrypted.")]
+A bundle contains the snapshot, metadata about the snapshot and its cluster, and the token. A K3s
+snapshot cannot be restored without the token, and anyone with both controls the cluster, so bundles
+are always encrypted.")]
 pub struct Fetch {
     /// Name of the snapshot, or `latest`
     pub(super) name: String,
     #[command(flatten)]
     pub(super) common: Common,
-    /// The new file
+    /// File to create
     #[arg(long = "file", short = 'o', value_name = "FILE")]
     pub(super) file: PathBuf,
-    /// From this server, or `s3`
+    /// Fetch from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
     #[command(flatten)]
     pub(super) key: SealKey,
-    /// Only the snapshot itself, without the token, not encrypted
+    /// Fetch only the snapshot, unencrypted and without the token
     #[arg(long, conflicts_with_all = ["recipient", "passphrase_file"])]
     pub(super) plain: bool,
 }
 
-/// For whom it is encrypted.
+/// Bundle encryption options.
 #[derive(Debug, clap::Args)]
 pub(super) struct SealKey {
-    /// Encrypt to this recipient of age; may be repeated
+    /// Encrypt to this age recipient; may be repeated
     #[arg(long, value_name = "age1…")]
     pub(super) recipient: Vec<String>,
-    /// Encrypt to the passphrase in this file
+    /// Encrypt with the passphrase in this file
     #[arg(long, value_name = "FILE", conflicts_with = "recipient")]
     pub(super) passphrase_file: Option<PathBuf>,
 }
 
-/// What goes where.
+/// Arguments of `snapshot push`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   k3sup-rs snapshot push backup.age -i inventory.yaml --identity key.txt
-  k3sup-rs snapshot push backup.age -i inventory.yaml --to server2      asks for the passphrase
+  k3sup-rs snapshot push backup.age -i inventory.yaml --to server2   prompt for the passphrase
   k3sup-rs snapshot push plain.snap -i inventory.yaml --as on-demand-server1-1755900000
 
-A bundle's token is kept for the cluster when none is known here yet.")]
+If no token is stored for the cluster on this machine yet, the bundle's token is saved.")]
 pub struct Push {
-    /// The bundle or the snapshot
+    /// Bundle or snapshot file
     pub(super) file: PathBuf,
     #[command(flatten)]
     pub(super) common: Common,
-    /// To this server [default: the first that is reached]
+    /// Upload to this server [default: the first reachable one]
     #[arg(long, value_name = "SERVER")]
     pub(super) to: Option<String>,
-    /// Its name there [default: the bundle's, or the file's]
+    /// Name on the server [default: the name in the bundle, or the file name]
     #[arg(long = "as", value_name = "NAME")]
     pub(super) name: Option<String>,
     #[command(flatten)]
     pub(super) key: BundleKey,
-    /// Only say what would be done; ends with 7
+    /// Only show what would be done, and exit with 7
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
     pub(super) hold: Hold,
 }
 
-/// The key that decrypts a bundle. Without one, the passphrase is asked for.
+/// The key that decrypts a bundle. Without one, the user is prompted for the passphrase.
 #[derive(Debug, Default, clap::Args)]
 pub struct BundleKey {
-    /// File with the age identity that decrypts a bundle
+    /// File containing the age identity that decrypts a bundle
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Option<PathBuf>,
-    /// File with the passphrase of a bundle
+    /// File containing the passphrase of a bundle
     #[arg(long, value_name = "FILE", conflicts_with = "identity")]
     pub(super) passphrase_file: Option<PathBuf>,
 }
