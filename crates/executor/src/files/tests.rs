@@ -64,18 +64,14 @@ async fn a_running_program_can_be_replaced_and_the_old_file_kept() {
 }
 
 #[tokio::test]
+#[ignore = "needs root: run `cargo xtask test`"]
 async fn a_file_that_is_replaced_keeps_its_selinux_label() {
     const NAME: &str = "security.selinux";
     const LABEL: &[u8] = b"system_u:object_r:container_runtime_exec_t:s0\0";
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("k3s");
     std::fs::write(&path, "old").unwrap();
-    if rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty()).is_err() {
-        eprintln!(
-            "SKIPPED: setting SELinux labels requires root and a file system that supports them"
-        );
-        return;
-    }
+    rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty()).expect("setting a label needs root and a file system with extended attributes");
     put(put_of(&path, FileContent::Bytes("new".into()), 0o755)).await.unwrap();
     let mut label = [0; 128];
     let length = rustix::fs::getxattr(&path, NAME, &mut label).unwrap();
@@ -158,22 +154,19 @@ async fn what_cannot_be_put_says_why() {
     assert!(error.message.contains("/proc/k3sup-test"), "{error}");
 }
 
-/// A small private tmpfs. Mounting it requires root, and tests report a skip if that fails.
+/// A tmpfs, unmounted when dropped. Needs root.
 struct Mount(tempfile::TempDir);
 
 impl Mount {
-    fn new(options: &str) -> Option<Self> {
+    fn new(options: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let status = std::process::Command::new("mount")
             .args(["-t", "tmpfs", "-o", options, "tmpfs"])
             .arg(dir.path())
             .stderr(std::process::Stdio::null())
             .status();
-        if status.is_ok_and(|status| status.success()) {
-            return Some(Self(dir));
-        }
-        eprintln!("SKIPPED: cannot mount a file system here (requires root)");
-        None
+        assert!(status.is_ok_and(|status| status.success()), "cannot mount a tmpfs: run this test as root");
+        Self(dir)
     }
 }
 
@@ -184,8 +177,9 @@ impl Drop for Mount {
 }
 
 #[tokio::test]
+#[ignore = "needs root: run `cargo xtask test`"]
 async fn a_full_disk_is_named_and_the_old_file_stays() {
-    let Some(mount) = Mount::new("size=64k") else { return };
+    let mount = Mount::new("size=64k");
     let path = mount.0.path().join("file");
     put(put_of(&path, bytes("old"), 0o600)).await.unwrap();
     let big = FileContent::Bytes(Bytes::from(vec![7; 1 << 20]));
@@ -197,8 +191,9 @@ async fn a_full_disk_is_named_and_the_old_file_stays() {
 }
 
 #[tokio::test]
+#[ignore = "needs root: run `cargo xtask test`"]
 async fn a_read_only_file_system_is_named() {
-    let Some(mount) = Mount::new("ro") else { return };
+    let mount = Mount::new("ro");
     let path = mount.0.path().join("file");
     let error = put(put_of(&path, bytes("x"), 0o600)).await.unwrap_err();
     assert_eq!(error.kind, HostErrorKind::ReadOnly);
@@ -288,10 +283,9 @@ fn directories_are_made_and_corrected() {
 }
 
 #[test]
+#[ignore = "needs root: run `cargo xtask test`"]
 fn parents_that_are_made_have_the_same_owner() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
+    assert!(rustix::process::geteuid().is_root(), "this test must run as root");
     let dir = tempfile::tempdir().unwrap();
     let owner = Owner { user: Some(1234), group: Some(4321) };
     make_directory(&text(&dir.path().join("a/b")), 0o750, owner).unwrap();

@@ -35,12 +35,12 @@ fn name() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 async fn start_waits_until_the_service_says_it_is_ready() {
     let ready = "import os,socket; s=socket.socket(socket.AF_UNIX,socket.SOCK_DGRAM); \
                  s.sendto(b\"STATUS=x\\\\nREADY=1\",os.environ[\"NOTIFY_SOCKET\"])";
-    if std::process::Command::new("python3").arg("--version").output().is_err() {
-        return;
-    }
+    let python = std::process::Command::new("python3").arg("--version").output();
+    assert!(python.is_ok(), "python3 is not installed: install it with `cargo xtask tools`");
     let script = format!("python3 -c \"{}\"; exec sleep 600", ready.replace('"', "\\\""));
     let (dir, _supervisor) = host(&script, "Type=notify").await;
     let started = ask(dir.path(), Request::Start { name: name() }).await;

@@ -336,6 +336,7 @@ async fn crash_and_run_again(mut stage: Stage, after: u32) -> (Stage, String) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_run_cut_off_after_any_change_and_run_again_ends_in_the_same_state() {
     block_on(async {
         let (whole, expected) = crash_and_run_again(Stage::new(3, 2), u32::MAX).await;
@@ -350,6 +351,7 @@ fn a_run_cut_off_after_any_change_and_run_again_ends_in_the_same_state() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_rolling_restart_cut_off_anywhere_is_finished_by_the_next_run() {
     block_on(async {
         for after in 0..40 {
@@ -395,6 +397,7 @@ fn the_lock_of_a_dead_process_of_this_machine_is_taken_over() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_link_that_is_cut_after_any_change_is_made_again_and_the_run_goes_on() {
     block_on(async {
         let mut whole = Stage::new(3, 2);

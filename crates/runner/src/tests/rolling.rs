@@ -154,6 +154,7 @@ fn a_replacement_that_dies_after_any_change_and_is_run_again_ends_in_the_same_st
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn an_upgrade_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state() {
     let dir = tempfile::tempdir().unwrap();
     let next = another_binary(&dir);
@@ -187,6 +188,7 @@ fn an_upgrade_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn an_upgrade_whose_link_is_cut_after_any_change_needs_one_more_run_at_most() {
     let dir = tempfile::tempdir().unwrap();
     let next = another_binary(&dir);

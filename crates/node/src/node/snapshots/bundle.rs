@@ -332,6 +332,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: run `cargo xtask test`"]
     fn a_passphrase_opens_what_it_closed_and_damage_is_noticed() {
         let (_home, bundle, out) = home();
         let key = Key::Passphrase(Secret::new("correct horse"));

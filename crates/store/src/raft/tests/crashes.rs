@@ -39,6 +39,7 @@ async fn write(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn no_acknowledged_write_is_lost_over_repeated_crashes() {
     let mut cluster = Cluster::new();
     cluster.snapshot_count = 200;

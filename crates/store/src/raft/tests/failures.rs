@@ -24,6 +24,7 @@ async fn a_new_leader_takes_over_and_the_old_one_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn without_a_quorum_nothing_is_answered_and_nothing_is_lost() {
     let mut cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
@@ -101,6 +102,7 @@ async fn a_broken_log_stops_the_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn a_leader_that_is_gone_is_named_no_more() {
     let mut cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;

@@ -122,6 +122,7 @@ async fn a_member_is_found_at_its_new_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: run `cargo xtask test`"]
 async fn another_cluster_and_anothers_certificate_are_kept_out() {
     let mut cluster = Cluster::of_one().await;
     let term = cluster.put(1, "k", "1").await.unwrap().term;

@@ -9,9 +9,9 @@ use crate::raft::api::Consensus;
 
 /// Puts of 256 bytes at the leader of three members in this process, over TLS, with logs on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "a measurement"]
+#[ignore = "a measurement: run it with --ignored in a release build"]
 #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
-async fn puts_per_second() {
+async fn manual_puts_per_second() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     for (writers, puts) in [(1, 2_000), (64, 50_000), (512, 100_000)] {
@@ -40,8 +40,8 @@ async fn puts_per_second() {
 
 /// Linearizable reads at a follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "a measurement"]
-async fn barriers_per_second() {
+#[ignore = "a measurement: run it with --ignored in a release build"]
+async fn manual_barriers_per_second() {
     let cluster = Cluster::of(3).await;
     let follower = (1..=3).find(|id| !cluster.status(*id).is_leader()).unwrap();
     for (readers, each) in [(1, 2_000), (64, 1_000)] {

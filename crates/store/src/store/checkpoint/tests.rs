@@ -257,6 +257,7 @@ fn killed_before_a_flush_it_is_an_earlier_state_or_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn flipped_bits_are_noticed() {
     for file in ["db", blocks::BLOCKS] {
         flip_bits(file);

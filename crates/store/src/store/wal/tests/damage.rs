@@ -59,6 +59,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "slow: run `cargo xtask test`"]
     fn a_flipped_bit(calls in calls(16), closed: bool, bit in 0u8..8) {
         let (files, state) = written(&calls, closed);
         each_byte(&files, &state, 7, |byte| *byte ^= 1 << bit);

@@ -69,6 +69,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
+    #[ignore = "slow: run `cargo xtask test`"]
     fn the_store_answers_as_the_model_does(
         commands in vec(some_command(), 1..40),
         queries in vec(some_query(), 1..8),
