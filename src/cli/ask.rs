@@ -26,7 +26,9 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     match answer {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure::new(ExitCode::Declined, "nothing was changed")),
-        Err(error) => Err(Failure::new(ExitCode::Error, format!("cannot prompt for confirmation: {error}"))),
+        Err(error) => {
+            Err(Failure::new(ExitCode::Error, format!("cannot prompt for confirmation: {error}")))
+        }
     }
 }
 
@@ -68,8 +70,9 @@ fn secret(what: &str) -> Result<Secret, Failure> {
         });
     }
     line(&mut std::io::stdin().lock()).map(Secret::new).ok_or_else(|| {
-        Failure::new(ExitCode::BadInput, format!("no {what} on standard input"))
-            .hint("run the command in a terminal, or supply one line of standard input per password")
+        Failure::new(ExitCode::BadInput, format!("no {what} on standard input")).hint(
+            "run the command in a terminal, or supply one line of standard input per password",
+        )
     })
 }
 

@@ -126,9 +126,9 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     }
     let request = RotateCaRequest { until: args.until, ca_dir: args.path };
     match certificate::rotate_ca(&args.run.context(), &request).await? {
-        CaRotation::StoppedAfterTrust => {
-            output::line("Distribute it to all clients, then run this command again without --until.")
-        }
+        CaRotation::StoppedAfterTrust => output::line(
+            "Distribute it to all clients, then run this command again without --until.",
+        ),
         CaRotation::StoppedAfterSign => output::line(
             "Give clients certificates signed by the new CA (client.crt and client.key in \
                  the client bundle), then run this command again without --until.",

@@ -53,7 +53,7 @@ pub fn man(args: &ManArgs) -> Result<(), Failure> {
 }
 
 fn render(command: &clap::Command, page: &mut Vec<u8>) -> Result<(), Failure> {
-    clap_mangen::Man::new(command.clone())
-        .render(page)
-        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot render the manual page: {error}")))
+    clap_mangen::Man::new(command.clone()).render(page).map_err(|error| {
+        Failure::new(ExitCode::Error, format!("cannot render the manual page: {error}"))
+    })
 }

@@ -30,7 +30,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return super::output::line(version().trim_end());
     }
     if let Some(command) = args.flags.first().filter(|first| !first.starts_with('-')) {
-        let message = format!("etcd {command} is not supported: k3sup-rs runs only as a member, not as a proxy");
+        let message = format!(
+            "etcd {command} is not supported: k3sup-rs runs only as a member, not as a proxy"
+        );
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     host::harden();

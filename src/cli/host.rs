@@ -68,7 +68,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         }
         k3sup_rs_node_admin::serve(&Host::detect(args.sha256), input(), output).await
     };
-    greeted
-        .await
-        .map_err(|error| Failure::new(ExitCode::Error, format!("lost the connection to the control node: {error}")))
+    greeted.await.map_err(|error| {
+        Failure::new(ExitCode::Error, format!("lost the connection to the control node: {error}"))
+    })
 }

@@ -317,7 +317,9 @@ where
         .enable_all()
         .on_thread_park(k3sup_rs_allocator::rest)
         .build()
-        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}")))?
+        .map_err(|error| {
+            Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}"))
+        })?
         .block_on(future)
 }
 

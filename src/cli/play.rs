@@ -85,7 +85,8 @@ fn place(path: &Path) -> Result<(PathBuf, String), Failure> {
     if !path.is_file() {
         return Err(bad("no such file"));
     }
-    let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| bad("invalid file name"))?;
+    let name =
+        path.file_name().and_then(|name| name.to_str()).ok_or_else(|| bad("invalid file name"))?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     Ok((directory.unwrap_or(Path::new(".")).to_owned(), name.to_owned()))
 }

@@ -8,7 +8,8 @@ use super::playbook::RunArgs;
 use crate::ops::membership::remove;
 
 /// The warning that explains why a removed node must also leave the inventory.
-pub(super) const REJOIN_WARNING: &str = "While the node is in the inventory, `k3sup-rs up` adds it back.";
+pub(super) const REJOIN_WARNING: &str =
+    "While the node is in the inventory, `k3sup-rs up` adds it back.";
 
 /// Arguments of `remove`.
 #[derive(Debug, clap::Args)]

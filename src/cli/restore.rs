@@ -135,9 +135,9 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
 
 fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
     match outcome {
-        RestoreOutcome::NothingToResume => {
-            output::line("no restore is in progress, and no server has data from a replaced cluster")
-        }
+        RestoreOutcome::NothingToResume => output::line(
+            "no restore is in progress, and no server has data from a replaced cluster",
+        ),
         RestoreOutcome::AlreadyDone => output::line("nothing left to do"),
         RestoreOutcome::Planned => {
             Err(Failure::new(ExitCode::WouldChange, "a run would change something"))

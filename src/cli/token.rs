@@ -96,7 +96,8 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
 
 /// Reads the new token from standard input, or generates one if nothing is piped in.
 fn piped_or_generated() -> Result<Secret, Failure> {
-    let wrong = |why: String| Failure::new(ExitCode::BadInput, format!("cannot get the new token: {why}"));
+    let wrong =
+        |why: String| Failure::new(ExitCode::BadInput, format!("cannot get the new token: {why}"));
     let mut text = String::new();
     if !std::io::stdin().is_terminal() {
         let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);

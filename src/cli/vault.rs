@@ -90,7 +90,8 @@ fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
         }
         output.stdout
     };
-    let text = String::from_utf8(bytes).map_err(|_| bad("the password is not valid UTF-8".to_owned()))?;
+    let text =
+        String::from_utf8(bytes).map_err(|_| bad("the password is not valid UTF-8".to_owned()))?;
     let password = Secret::new(text.trim());
     if password.is_empty() { Err(bad("the password is empty".to_owned())) } else { Ok(password) }
 }

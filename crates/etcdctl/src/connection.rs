@@ -163,7 +163,10 @@ impl Connection {
             }
             (None, None) => None,
             _ => {
-                return Err(Failure::new(ExitCode::BadInput, "--cert and --key must be given together"));
+                return Err(Failure::new(
+                    ExitCode::BadInput,
+                    "--cert and --key must be given together",
+                ));
             }
         };
         let alpn: &[&[u8]] = &[b"h2"];

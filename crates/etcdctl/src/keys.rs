@@ -234,10 +234,9 @@ impl Put {
 /// Reads all of standard input.
 fn piped() -> Result<Bytes, Failure> {
     let mut bytes = Vec::new();
-    std::io::stdin()
-        .lock()
-        .read_to_end(&mut bytes)
-        .map_err(|error| Failure::new(ExitCode::BadInput, format!("cannot read standard input: {error}")))?;
+    std::io::stdin().lock().read_to_end(&mut bytes).map_err(|error| {
+        Failure::new(ExitCode::BadInput, format!("cannot read standard input: {error}"))
+    })?;
     Ok(bytes.into())
 }
 

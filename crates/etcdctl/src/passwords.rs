@@ -33,9 +33,10 @@ pub(super) fn piped() -> Result<Secret, Failure> {
         .map_err(|error| bad(format!("cannot read standard input: {error}")))?;
     match line.split_whitespace().next() {
         Some(word) => Ok(word.into()),
-        None => Err(bad("empty password".to_owned())
-            .hint("with --interactive=false, the password is read from the first line of \
-                 standard input")),
+        None => Err(bad("empty password".to_owned()).hint(
+            "with --interactive=false, the password is read from the first line of \
+                 standard input",
+        )),
     }
 }
 

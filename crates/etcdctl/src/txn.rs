@@ -88,11 +88,14 @@ fn part<T>(
     let mut found = Vec::new();
     loop {
         let mut line = String::new();
-        input.read_line(&mut line).map_err(|error| bad(format!("cannot read standard input: {error}")))?;
+        input
+            .read_line(&mut line)
+            .map_err(|error| bad(format!("cannot read standard input: {error}")))?;
         if !line.ends_with('\n') {
-            return Err(bad("standard input ended within the transaction".to_owned())
-                .hint("end the comparisons, the success requests and the failure requests each \
-                     with an empty line"));
+            return Err(bad("standard input ended within the transaction".to_owned()).hint(
+                "end the comparisons, the success requests and the failure requests each \
+                     with an empty line",
+            ));
         }
         match line.trim() {
             "" => return Ok(found),

@@ -114,12 +114,12 @@ pub async fn rotate_ca(
 fn reject_pinned_ca(inventory: &Inventory) -> Result<(), Failure> {
     let Some(token) = &inventory.token else { return Ok(()) };
     if Token::parse(token.expose()).is_ok_and(|token| token.ca_hash.is_some()) {
-        let message =
-            "cannot rotate the CA: the inventory has the token in its full form, which \
+        let message = "cannot rotate the CA: the inventory has the token in its full form, which \
                  pins the hash of the current CA";
-        return Err(Failure::new(ExitCode::BadInput, message)
-            .hint("keep only the part after `::server:` in the inventory; the prefix is added \
-                 automatically"));
+        return Err(Failure::new(ExitCode::BadInput, message).hint(
+            "keep only the part after `::server:` in the inventory; the prefix is added \
+                 automatically",
+        ));
     }
     Ok(())
 }

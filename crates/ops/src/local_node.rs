@@ -70,10 +70,10 @@ fn refused(error: &ClientError) -> Failure {
     let failure = Failure::new(ExitCode::Error, chain(error));
     match error {
         ClientError::Refused { status: 409, .. } => Failure { code: ExitCode::Refused, ..failure },
-        ClientError::Http { .. } => {
-            failure.hint("check that the node is running; `--server` sets its address and `--data-dir` \
-                 its data directory")
-        }
+        ClientError::Http { .. } => failure.hint(
+            "check that the node is running; `--server` sets its address and `--data-dir` \
+                 its data directory",
+        ),
         _ => failure,
     }
 }

@@ -32,5 +32,6 @@ pub async fn read(
             return Ok(Secret::new(String::from_utf8_lossy(&token).trim()));
         }
     }
-    Err(failed(format!("no token found in {server}")).hint("install a server with `k3sup-rs install`"))
+    Err(failed(format!("no token found in {server}"))
+        .hint("install a server with `k3sup-rs install`"))
 }

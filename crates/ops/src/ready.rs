@@ -49,8 +49,9 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
         let Some(missing) = missing(&api).await else { break };
         if attempt >= request.attempts {
             let message = format!("not ready after {attempt} attempts: {missing}");
-            return Err(Failure::new(ExitCode::Error, message)
-                .hint("wait longer with --attempts, or inspect the nodes: kubectl describe nodes"));
+            return Err(Failure::new(ExitCode::Error, message).hint(
+                "wait longer with --attempts, or inspect the nodes: kubectl describe nodes",
+            ));
         }
         observer.progress(&format!("{attempt}/{}: {missing}", request.attempts))?;
         tokio::time::sleep(request.pause).await;

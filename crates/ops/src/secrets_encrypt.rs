@@ -41,8 +41,7 @@ pub async fn enable(context: &Context) -> Result<(), Failure> {
 
 /// Encrypts all Secrets with a new key, restarting one server at a time.
 pub async fn rotate_keys(context: &Context) -> Result<(), Failure> {
-    let question =
-        "Generate a new key for the cluster's Secrets and restart its servers, one after \
+    let question = "Generate a new key for the cluster's Secrets and restart its servers, one after \
              another?";
     change(context, question, "secrets-encrypt-rotate-keys.yml").await
 }
@@ -71,7 +70,8 @@ fn require_kubernetes(inventory: &Inventory) -> Result<(), Failure> {
     if distribution::describe(inventory.distribution).has_kubernetes {
         return Ok(());
     }
-    let message = "secrets-encrypt is for `distribution: k3s`: the built-in node has no Kubernetes Secrets";
+    let message =
+        "secrets-encrypt is for `distribution: k3s`: the built-in node has no Kubernetes Secrets";
     Err(Failure::new(ExitCode::BadInput, message))
 }
 
@@ -86,7 +86,8 @@ fn without_etcd_only_servers(inventory: &Inventory) -> Inventory {
 async fn state(server: ActiveServer<'_>) -> Result<EncryptionState, Failure> {
     let ActiveServer { host, layout, supervisor, mut session, .. } = server;
     let failed = |why: String| {
-        let message = format!("cannot read the Secrets encryption status from {}: {why}", host.name);
+        let message =
+            format!("cannot read the Secrets encryption status from {}: {why}", host.name);
         // K3s answers with an error ID and logs the cause.
         let hint = if why.contains("error ID") {
             "the server's log has the cause; if `k3sup-rs secrets-encrypt enable` was interrupted, run it again"

@@ -35,11 +35,13 @@ pub async fn rotate(
     let cluster = &inventory.cluster_name;
     let restarts = distribution.descriptor().token_rotation_restarts;
     let restart = if restarts { ", and all nodes are restarted" } else { "" };
-    context
-        .confirm(&format!("Replace the token of cluster {cluster}? The old one stops working{restart}"))?;
+    context.confirm(&format!(
+        "Replace the token of cluster {cluster}? The old one stops working{restart}"
+    ))?;
     let new = match &inventory.token {
         Some(_) if new_token.is_some() => {
-            let message = "the token is set in the inventory, so the new token must be set there too";
+            let message =
+                "the token is set in the inventory, so the new token must be set there too";
             return Err(Failure::new(ExitCode::BadInput, message)
                 .hint("change it in the inventory and omit --new-token-file"));
         }

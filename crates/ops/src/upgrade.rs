@@ -46,7 +46,8 @@ pub async fn upgrade(
     let view = server::wait_for_active(context, &inventory, &reach)
         .await
         .map_err(|failure| {
-            failure.hint("`k3sup-rs up` starts stopped servers; an upgrade requires a healthy cluster")
+            failure
+                .hint("`k3sup-rs up` starts stopped servers; an upgrade requires a healthy cluster")
         })?
         .view;
     if let Some(version) = &target.version {

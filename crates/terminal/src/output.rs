@@ -33,8 +33,9 @@ pub fn write_all(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Prints a value as indented JSON.
 pub fn json<T: Serialize>(value: &T) -> Result<(), Failure> {
-    let text = serde_json::to_string_pretty(value)
-        .map_err(|error| Failure::new(ExitCode::Error, format!("cannot serialize the output as JSON: {error}")))?;
+    let text = serde_json::to_string_pretty(value).map_err(|error| {
+        Failure::new(ExitCode::Error, format!("cannot serialize the output as JSON: {error}"))
+    })?;
     line(&text)
 }
 

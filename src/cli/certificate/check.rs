@@ -74,6 +74,7 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("expired: {}", expired.join(", "));
-    Err(Failure::new(ExitCode::Error, message)
-        .hint("renew them with k3sup-rs certificate rotate; a node also renews them when it starts"))
+    Err(Failure::new(ExitCode::Error, message).hint(
+        "renew them with k3sup-rs certificate rotate; a node also renews them when it starts",
+    ))
 }

@@ -136,8 +136,11 @@ impl Args {
         typed.without_version();
         vars.extend(self.k3s.source());
         if let Some(url) = &self.server_url {
-            let wrong =
-                || bad(format!("invalid --server-url {url}: expected a URL like https://api.example.com:6443"));
+            let wrong = || {
+                bad(format!(
+                    "invalid --server-url {url}: expected a URL like https://api.example.com:6443"
+                ))
+            };
             let place = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
             let (name, port) = address_and_port(place).ok_or_else(wrong)?;
             vars.insert("api_endpoint".to_owned(), name.into());

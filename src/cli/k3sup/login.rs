@@ -112,8 +112,10 @@ impl Login {
         inventory: &Inventory,
         asked: &Asked,
     ) -> Result<(Box<dyn Session>, Facts), Failure> {
-        let host =
-            inventory.hosts.first().ok_or_else(|| Failure::new(ExitCode::Error, "the inventory has no hosts"))?;
+        let host = inventory
+            .hosts
+            .first()
+            .ok_or_else(|| Failure::new(ExitCode::Error, "the inventory has no hosts"))?;
         let reach = Reach::new(inventory, asked, false, Arc::new(|_, _| {}));
         let mut session = server::session(&reach, host).await?;
         let facts = server::facts(session.as_mut()).await;

@@ -103,7 +103,9 @@ impl Page {
             _ if all == 0 && self.view.ready => {
                 ("ok", "running, with an external datastore".to_owned())
             }
-            Some(0) => ("warn", "running, but cannot survive the loss of another server".to_owned()),
+            Some(0) => {
+                ("warn", "running, but cannot survive the loss of another server".to_owned())
+            }
             Some(more) => {
                 ("ok", format!("running, and survives the loss of {}", count(more, "server")))
             }

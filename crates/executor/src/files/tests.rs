@@ -71,7 +71,8 @@ async fn a_file_that_is_replaced_keeps_its_selinux_label() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("k3s");
     std::fs::write(&path, "old").unwrap();
-    rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty()).expect("setting a label needs root and a file system with extended attributes");
+    rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty())
+        .expect("setting a label needs root and a file system with extended attributes");
     put(put_of(&path, FileContent::Bytes("new".into()), 0o755)).await.unwrap();
     let mut label = [0; 128];
     let length = rustix::fs::getxattr(&path, NAME, &mut label).unwrap();
@@ -165,7 +166,10 @@ impl Mount {
             .arg(dir.path())
             .stderr(std::process::Stdio::null())
             .status();
-        assert!(status.is_ok_and(|status| status.success()), "cannot mount a tmpfs: run this test as root");
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "cannot mount a tmpfs: run this test as root"
+        );
         Self(dir)
     }
 }

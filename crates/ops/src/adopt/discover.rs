@@ -167,9 +167,10 @@ async fn ask(seen: &mut [Seen]) -> Result<(ClusterView, Secret, bool), Failure> 
         }
     }
     let message = format!("cannot read the cluster state from any server\n{}", reasons.join("\n"));
-    Err(Failure::new(ExitCode::HostFailed, message)
-        .hint("start K3s on these servers, or specify another server; only a running cluster \
-             can be adopted"))
+    Err(Failure::new(ExitCode::HostFailed, message).hint(
+        "start K3s on these servers, or specify another server; only a running cluster \
+             can be adopted",
+    ))
 }
 
 /// Returns all nodes of the cluster, plus the servers that are etcd members but not Kubernetes
@@ -256,9 +257,11 @@ impl Looker<'_> {
                 }
             }
         }
-        let message =
-            format!("cannot discover the cluster: only agents were given, and none of their \
-                 servers could be inspected\n{}", reasons.join("\n"));
+        let message = format!(
+            "cannot discover the cluster: only agents were given, and none of their \
+                 servers could be inspected\n{}",
+            reasons.join("\n")
+        );
         Err(Failure::new(ExitCode::Unreachable, message).hint("specify a server of the cluster"))
     }
 }

@@ -47,8 +47,10 @@ pub(super) fn preconditions(
     }
     // A full store refuses writes anyway, so there is no availability left to protect.
     if !force && !members.iter().any(|member| member.is_full) {
-        return Err(refusal("a member is down, and defragmenting makes each other member unavailable in turn")
-            .hint("start the member first with `k3sup-rs up`, or pass --force"));
+        return Err(refusal(
+            "a member is down, and defragmenting makes each other member unavailable in turn",
+        )
+        .hint("start the member first with `k3sup-rs up`, or pass --force"));
     }
     Ok(vec![format!("not defragmented: {names}; run this again when all members are up")])
 }

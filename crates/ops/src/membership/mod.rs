@@ -56,7 +56,9 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
     let view = server::wait_for_active(context, &inventory, &reach)
         .await
         .map_err(|failure| {
-            failure.hint("`k3sup-rs up` starts stopped servers; if quorum is lost, use `k3sup-rs recover`")
+            failure.hint(
+                "`k3sup-rs up` starts stopped servers; if quorum is lost, use `k3sup-rs recover`",
+            )
         })?
         .view;
     let known = known_as(&inventory, &view, node)?;
@@ -97,8 +99,7 @@ fn known_as(inventory: &Inventory, view: &ClusterView, name: &str) -> Result<Str
             match inventory.hosts.iter().find(|host| address(host) == node.internal_ip) {
                 Some(host) => {
                     let message = format!("node {name} is named {} in the inventory", host.name);
-                    Err(Failure::new(ExitCode::BadInput, message)
-                        .hint("use the inventory name"))
+                    Err(Failure::new(ExitCode::BadInput, message).hint("use the inventory name"))
                 }
                 None => Ok(name.to_owned()),
             }

@@ -29,7 +29,10 @@ fn question(node: &LeavingNode) -> String {
     let left = match (&node.leaving.member, node.leaving.voters_left) {
         (None, _) => String::new(),
         (Some(_), voters) => {
-            format!("; {voters} voters will remain, which tolerate {} failures", node.leaving.survives)
+            format!(
+                "; {voters} voters will remain, which tolerate {} failures",
+                node.leaving.survives
+            )
         }
     };
     let data = if node.reachable { " and ALL ITS DATA" } else { " (its host cannot be reached)" };

@@ -97,9 +97,8 @@ async fn find_replacement(
     let old = inventory.host(&request.node);
     let Some(with) = &request.with else {
         let Some(_) = old else {
-            return Err(bad(format!("{} is not in the inventory", request.node)).hint(
-                "to remove a node whose host no longer exists, use `k3sup-rs remove`",
-            ));
+            return Err(bad(format!("{} is not in the inventory", request.node))
+                .hint("to remove a node whose host no longer exists, use `k3sup-rs remove`"));
         };
         if !node.reachable {
             let message = format!("{} cannot be reached, so it cannot join again", request.node);

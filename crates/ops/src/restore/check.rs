@@ -115,9 +115,7 @@ pub(super) async fn furthest(
             "the cluster has quorum: its leader is {}",
             view.leader_id.as_deref().unwrap_or_default()
         ))
-        .hint(
-            "`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot",
-        ));
+        .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"));
     }
     let mut ends: Vec<(LogEnd, String)> = Vec::new();
     for server in &mut servers.reached {
@@ -143,9 +141,8 @@ pub(super) async fn furthest(
         Some(from) => ends.iter().find(|(_, name)| name == from),
         None => ends.last(),
     };
-    let (end, first) = best.ok_or_else(|| {
-        refused("no reachable server has a log to recover from".to_owned())
-    })?;
+    let (end, first) =
+        best.ok_or_else(|| refused("no reachable server has a log to recover from".to_owned()))?;
     let mut notes: Vec<String> = ends
         .iter()
         .map(|(end, name)| {

@@ -138,7 +138,8 @@ impl Execution<'_> {
                 .map_err(|halt| self.advise(RestoreJob::halted(&halt, true)))?;
             let Some(step) = steps.first().cloned() else { return Ok(()) };
             if last.as_ref() == Some(&step) {
-                let message = format!("the step completed but had no effect: {}", step.words(self.intent));
+                let message =
+                    format!("the step completed but had no effect: {}", step.words(self.intent));
                 return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
             }
             // Do not observe between two stops: a server that has lost quorum takes seconds to
@@ -152,7 +153,10 @@ impl Execution<'_> {
             noted.fold(Ok(()), Result::and)?;
             last = Some(step);
         }
-        Err(self.advise(Failure::new(ExitCode::Error, "restore did not converge after 1000 iterations")))
+        Err(self.advise(Failure::new(
+            ExitCode::Error,
+            "restore did not converge after 1000 iterations",
+        )))
     }
 
     /// Records the result of a step in the journal, and adds the step and advice to a failure.

@@ -50,14 +50,17 @@ pub(super) async fn run(
         job.notice("agreed", &agreed)?;
     }
     for node in forget_strangers(job, servers).await? {
-        let text = format!("removed node {node}: it is not in the inventory and sends no heartbeats");
+        let text =
+            format!("removed node {node}: it is not in the inventory and sends no heartbeats");
         work.note("all", &format!("remove stale node {node}"), Ok(None));
         job.notice("forgotten", &text)?;
     }
     let missed = await_agents(job, servers).await?;
     if !missed.is_empty() {
         let missed = missed.join(", ");
-        let text = format!("still not ready after a minute: {missed}; run `k3sup-rs doctor` for the cause");
+        let text = format!(
+            "still not ready after a minute: {missed}; run `k3sup-rs doctor` for the cause"
+        );
         work.note("all", "wait for agents", Err(text.clone()));
         job.notice("missed", &text)?;
     }
@@ -85,10 +88,11 @@ async fn verify_members(
             continue;
         }
         return match compared {
-            Ok(Some(Comparison::Different(how))) => Err(Failure::new(ExitCode::HostFailed, how).hint(
-                "run `k3sup-rs replace` on the member that differs; the old data is kept \
+            Ok(Some(Comparison::Different(how))) => Err(Failure::new(ExitCode::HostFailed, how)
+                .hint(
+                    "run `k3sup-rs replace` on the member that differs; the old data is kept \
                      aside on each server",
-            )),
+                )),
             Ok(Some(Comparison::Equal(how))) => Ok(Some(how)),
             Err(failure) if is_best_effort => {
                 Ok(Some(format!("the members' data was not compared: {}", failure.message)))

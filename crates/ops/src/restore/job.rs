@@ -39,8 +39,9 @@ impl<'a> RestoreJob<'a> {
         leave_out: &'a [String],
     ) -> Result<Self, Failure> {
         if context.options.limit.is_some() || !context.options.tags.is_empty() {
-            let message =
-                format!("`{name}` applies to the whole cluster and does not support --limit or --tags");
+            let message = format!(
+                "`{name}` applies to the whole cluster and does not support --limit or --tags"
+            );
             return Err(Failure::new(ExitCode::BadInput, message)
                 .hint("use --leave-out SERVER to continue without an unreachable server"));
         }

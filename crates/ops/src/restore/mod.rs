@@ -129,10 +129,14 @@ async fn repeat(
             && fence.operation == Operation::Restore
     });
     if !same {
-        let by = fences().next().map_or_else(|| {
-            "`k3sup-rs restore --resume` rejoins the servers that hold data of a replaced \
-                 cluster".to_owned()
-        }, Fence::advice);
+        let by = fences().next().map_or_else(
+            || {
+                "`k3sup-rs restore --resume` rejoins the servers that hold data of a replaced \
+                 cluster"
+                    .to_owned()
+            },
+            Fence::advice,
+        );
         let message = format!("cannot start a new restore: {} is unfinished", intent.id);
         return Err(Failure::new(ExitCode::Refused, message).hint(by));
     }
@@ -149,15 +153,16 @@ async fn undo_last(
     let left = unfinished(seen, "0").filter(|intent| !intent.id.ends_with("-late"));
     let intent = match left {
         Some(intent) => intent,
-        None => servers.last_restore().ok_or_else(|| {
-            Failure::new(ExitCode::BadInput, "there is no restore to roll back")
-        })?,
+        None => servers
+            .last_restore()
+            .ok_or_else(|| Failure::new(ExitCode::BadInput, "there is no restore to roll back"))?,
     };
     let seen = servers.look(Some(&intent)).await?;
     let intent = undo(job.without_left_out(intent), &seen);
     let seen = servers.look(Some(&intent)).await?;
     job.distribution.check_rollback(job, &mut servers, &seen).await?;
     let notes = [format!("rolling back {}", intent.id)];
-    let question = "Roll back to the old data? Everything written since the restore is moved aside.";
+    let question =
+        "Roll back to the old data? Everything written since the restore is moved aside.";
     job.confirm_and_execute(servers, &seen, &intent, None, &notes, question).await
 }

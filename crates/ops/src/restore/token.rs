@@ -96,8 +96,10 @@ pub(super) async fn of_snapshot(
         None => "the token is not the one that the cluster had when the snapshot was taken",
     };
     Err(Failure::new(ExitCode::BadInput, message)
-        .hint("a snapshot from before a token rotation needs the token of that time: pass it as \
-             `-e token=…` or `-e @FILE`")
+        .hint(
+            "a snapshot from before a token rotation needs the token of that time: pass it as \
+             `-e token=…` or `-e @FILE`",
+        )
         .hint("nothing was stopped or changed"))
 }
 

@@ -53,9 +53,9 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     // No lock is needed, because nothing changes on any host.
     let mut work = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
     let fetched = keep(request, &inventory, &mut stores, &chosen, key).await;
-    let noted = fetched
-        .as_ref()
-        .map(|view| Some(format!("revision {}, saved as {}", view.revision, request.file.display())));
+    let noted = fetched.as_ref().map(|view| {
+        Some(format!("revision {}, saved as {}", view.revision, request.file.display()))
+    });
     let step = format!("fetch {}", chosen.view.name);
     work.note(&chosen.place, &step, noted.map_err(|failure| failure.message.clone()));
     Ok(StoredSnapshot { view: work.end(fetched)?, place: chosen.place })
@@ -124,7 +124,8 @@ fn choose(
             message.push('\n');
             message.push_str(problem);
         }
-        Failure::new(ExitCode::Error, message).hint("list the snapshots with `k3sup-rs snapshot ls`")
+        Failure::new(ExitCode::Error, message)
+            .hint("list the snapshots with `k3sup-rs snapshot ls`")
     })
 }
 
@@ -139,11 +140,14 @@ async fn bring(
         Failure::new(ExitCode::HostFailed, message)
     };
     if chosen.place == S3 {
-        let bucket = stores.bucket.as_ref().ok_or_else(|| failed("S3 is not configured".to_owned()))?;
+        let bucket =
+            stores.bucket.as_ref().ok_or_else(|| failed("S3 is not configured".to_owned()))?;
         let fetched = bucket.download(&chosen.view.name, here).await;
         return fetched.map_err(|error| failed(chain(&error)));
     }
-    let server = stores.server(&chosen.place).ok_or_else(|| failed("the server is not connected".to_owned()))?;
+    let server = stores
+        .server(&chosen.place)
+        .ok_or_else(|| failed("the server is not connected".to_owned()))?;
     copy(server, &chosen.view, here).await.map_err(failed)
 }
 
@@ -156,7 +160,9 @@ async fn copy(server: &mut SnapshotServer, view: &SnapshotView, here: &Path) -> 
         let read = Read::FilePart { path: path.clone(), offset, bytes_max: PART_BYTES };
         let part = match server.look(read).await? {
             Observed::File(Some(part)) if !part.is_empty() => part,
-            Observed::File(_) => return Err("the file was deleted or truncated during the download".to_owned()),
+            Observed::File(_) => {
+                return Err("the file was deleted or truncated during the download".to_owned());
+            }
             _ => return Err("unexpected reply when reading the snapshot file".to_owned()),
         };
         offset += part.len() as u64;
@@ -174,7 +180,8 @@ fn judged(here: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure>
             .hint("choose another snapshot: `k3sup-rs snapshot verify` shows which are intact"));
     }
     if chosen.view.sha256.is_some() && view.sha256 != chosen.view.sha256 {
-        let message = format!("{} has changed since it was saved: its hash differs", chosen.view.name);
+        let message =
+            format!("{} has changed since it was saved: its hash differs", chosen.view.name);
         return Err(Failure::new(ExitCode::Refused, message));
     }
     view.node.clone_from(&chosen.view.node);
@@ -208,7 +215,8 @@ async fn manifest(
         }
     }
     let Some(secret) = cluster_state::known_token(inventory)? else {
-        let message = "cannot find the cluster's token on the control node: a bundle is unusable without it";
+        let message =
+            "cannot find the cluster's token on the control node: a bundle is unusable without it";
         return Err(Failure::new(ExitCode::Error, message)
             .hint("set `token` in the inventory, or fetch with --plain"));
     };

@@ -22,7 +22,8 @@ impl SnapshotList {
         if self.problems.is_empty() {
             return Ok(());
         }
-        let message = format!("some snapshot locations could not be listed\n{}", self.problems.join("\n"));
+        let message =
+            format!("some snapshot locations could not be listed\n{}", self.problems.join("\n"));
         Err(Failure::new(ExitCode::Unreachable, message))
     }
 

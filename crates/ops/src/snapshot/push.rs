@@ -70,7 +70,8 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     let name = request.name.as_ref().unwrap_or(usual).clone();
     let named = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
     if !named {
-        let message = format!("`{name}` is not a valid snapshot name: expected NAME-NODE-SECONDS[.zip]");
+        let message =
+            format!("`{name}` is not a valid snapshot name: expected NAME-NODE-SECONDS[.zip]");
         return Err(Failure::new(ExitCode::BadInput, message).hint("specify a name with --as"));
     }
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;

@@ -123,7 +123,8 @@ async fn take(
     let answer = answer.transpose().map_err(|error| error.to_string())?;
     let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;
     let view = server.verify_at(path.unwrap_or_else(|| server.path(&name))).await?;
-    let view = view.ok_or_else(|| format!("{name} was reported as saved, but the file does not exist"))?;
+    let view =
+        view.ok_or_else(|| format!("{name} was reported as saved, but the file does not exist"))?;
     if let Some(problem) = &view.problem {
         return Err(format!("{name} was saved but is damaged: {problem}"));
     }

@@ -177,11 +177,9 @@ fn check_monitor(
         _ => return Err("monitor: must be true, false or a mapping".to_owned()),
     };
     if !distribution.has_kubernetes {
-        return Err(
-            "monitor: is for `distribution: k3s`; built-in nodes report an overdue \
+        return Err("monitor: is for `distribution: k3s`; built-in nodes report an overdue \
                  snapshot themselves (`status`, /metrics)"
-                .to_owned(),
-        );
+            .to_owned());
     }
     if written.disabled || is_external {
         let why = if written.disabled { "`disabled`" } else { "an external datastore" };

@@ -95,7 +95,8 @@ pub async fn verify(
         }
         (Err(failure), Ok(())) => Err(failure),
         (Err(unknown), Err(failure)) => {
-            Err(failure.hint(format!("cannot determine whether writes were lost: {}", unknown.message)))
+            Err(failure
+                .hint(format!("cannot determine whether writes were lost: {}", unknown.message)))
         }
     }
 }
@@ -148,8 +149,9 @@ impl Drill<'_> {
         let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
         if let Err(failure) = run.run_to_success(&context).await {
             let inventory = context.options.inventory.display();
-            context
-                .warning(&format!("{failure}\nhint: start the remaining services: k3sup-rs up -i {inventory}"));
+            context.warning(&format!(
+                "{failure}\nhint: start the remaining services: k3sup-rs up -i {inventory}"
+            ));
         }
     }
 }

@@ -280,7 +280,10 @@ const FILES: &[&str] = &[
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
 fn ssh_understands_the_same() {
     let found = Command::new("ssh").arg("-V").stderr(Stdio::null()).status();
-    assert!(found.is_ok_and(|status| status.success()), "ssh is not installed: install it with `cargo xtask tools`");
+    assert!(
+        found.is_ok_and(|status| status.success()),
+        "ssh is not installed: install it with `cargo xtask tools`"
+    );
     for text in FILES {
         let home = home(text);
         let file = home.path().join(".ssh/config");

@@ -46,7 +46,8 @@ impl Credentials for Builtin {
         request: &RotateCaRequest,
     ) -> Result<CaRotation, Failure> {
         if request.ca_dir.is_some() {
-            let message = "--path requires `distribution: k3s`: the built-in node generates its own CAs";
+            let message =
+                "--path requires `distribution: k3s`: the built-in node generates its own CAs";
             return Err(Failure::new(ExitCode::BadInput, message));
         }
         if context.options.check {
@@ -58,9 +59,9 @@ impl Credentials for Builtin {
         run_stage(context, TRUST).await?;
         let ca = cluster_state::directory(cluster)?.join("ca.crt");
         let ca = ca.display();
-        context
-            .observer()
-            .notice(&format!("\nAll nodes now trust both the old and the new CAs. {ca} contains both."))?;
+        context.observer().notice(&format!(
+            "\nAll nodes now trust both the old and the new CAs. {ca} contains both."
+        ))?;
         if request.until == Some(Stage::Trust) {
             return Ok(CaRotation::StoppedAfterTrust);
         }
@@ -69,7 +70,9 @@ impl Credentials for Builtin {
                  stage on"
         ))?;
         run_stage(context, SIGN).await?;
-        context.observer().notice("\nAll servers now present certificates signed by the new CAs.")?;
+        context
+            .observer()
+            .notice("\nAll servers now present certificates signed by the new CAs.")?;
         if request.until == Some(Stage::Sign) {
             return Ok(CaRotation::StoppedAfterSign);
         }

@@ -97,8 +97,7 @@ impl RestoreState for Builtin {
             member.client_urls.first().cloned()
         });
         let endpoint = endpoint.ok_or_else(|| {
-            let message =
-                format!("{}: its store member reports no client URL", server.name);
+            let message = format!("{}: its store member reports no client URL", server.name);
             Failure::new(ExitCode::HostFailed, message)
         })?;
         Ok(Read::StoreHash { data_dir: server.place.layout.data_dir.clone(), endpoint, revision })

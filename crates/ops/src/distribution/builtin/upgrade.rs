@@ -49,8 +49,10 @@ fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure>
     let path = match std::fs::canonicalize(to) {
         Ok(path) => path,
         Err(_) if Version::parse(to).is_some() => {
-            return Err(bad(format!("cannot download version {to}: the built-in node has no release source"))
-                .hint("specify the binary: `--to ./k3sup-rs`"));
+            return Err(bad(format!(
+                "cannot download version {to}: the built-in node has no release source"
+            ))
+            .hint("specify the binary: `--to ./k3sup-rs`"));
         }
         Err(error) => return Err(bad(format!("{to}: {error}"))),
     };

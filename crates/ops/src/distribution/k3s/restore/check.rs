@@ -78,8 +78,13 @@ fn supported(
     if let Some(server) =
         servers.reached.iter().find(|server| server.facts.service_manager == "openrc")
     {
-        let message = format!("{}: cannot fence K3s under OpenRC, which cannot prevent a service from starting", server.name);
-        return Err(refused(message).hint("run `k3s server --cluster-reset` on that server instead"));
+        let message = format!(
+            "{}: cannot fence K3s under OpenRC, which cannot prevent a service from starting",
+            server.name
+        );
+        return Err(
+            refused(message).hint("run `k3s server --cluster-reset` on that server instead")
+        );
     }
     let endpoint = |installed: &Installed| {
         installed
@@ -91,7 +96,8 @@ fn supported(
         || hosts.any(|host| said(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
     {
         return Err(refused(
-            "the cluster uses an external datastore: restore it with that datastore's tools".to_owned(),
+            "the cluster uses an external datastore: restore it with that datastore's tools"
+                .to_owned(),
         ));
     }
     let is_other =

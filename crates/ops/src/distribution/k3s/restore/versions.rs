@@ -93,8 +93,10 @@ pub(super) async fn check_way_back(
         };
         let Some(now) = now else { continue };
         if let Some(why) = takeover_refusal(&before, &now) {
-            let message =
-                format!("{} has K3s {now}, but the old data was written by {before}: {why}", server.name);
+            let message = format!(
+                "{} has K3s {now}, but the old data was written by {before}: {why}",
+                server.name
+            );
             return Err(
                 Failure::new(ExitCode::Refused, message).hint(hint + "; nothing was stopped")
             );

@@ -135,8 +135,10 @@ pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
             return Err(reasons.join("\n"));
         }
         if Instant::now() > end {
-            return Err(format!("timed out waiting for the deletion of namespace {NAMESPACE} from an earlier \
-                 drill"));
+            return Err(format!(
+                "timed out waiting for the deletion of namespace {NAMESPACE} from an earlier \
+                 drill"
+            ));
         }
         tokio::time::sleep(PAUSE).await;
     }

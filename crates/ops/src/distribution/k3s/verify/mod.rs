@@ -30,8 +30,7 @@ impl Verify for K3s {
         reach: &Reach,
     ) -> Result<Box<dyn Workload>, Failure> {
         if view.members.is_empty() {
-            let message =
-                "the servers have no embedded etcd members: the cluster uses another \
+            let message = "the servers have no embedded etcd members: the cluster uses another \
                      datastore";
             return Err(Failure::new(ExitCode::Refused, message)
                 .hint("the drill tests K3s's embedded etcd; nothing was stopped"));
@@ -69,9 +68,10 @@ impl ApiWorkload {
         let servers: Vec<_> = urls.map(|url| ConfigMaps(Api::at(&self.http, url))).collect();
         config_maps::prepare(&servers).await.map_err(|why| {
             let message = format!("cannot write through the Kubernetes API\n{why}");
-            Failure::new(ExitCode::Unreachable, message)
-                .hint("the control node must be able to reach the servers' API port; nothing \
-                     was stopped")
+            Failure::new(ExitCode::Unreachable, message).hint(
+                "the control node must be able to reach the servers' API port; nothing \
+                     was stopped",
+            )
         })
     }
 }
